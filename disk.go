@@ -26,9 +26,9 @@ type DiskStatus struct {
 	// until 3/8 of the reserve is left, or 3/4 of a default ballast that is still growing. Full
 	// clears automatically at 9/8 of Reserve.
 	Full bool
-	// Stalled is how long a journal write has been blocked, in the disk or by a lack of file
-	// descriptors or space. It is 0 up to Config.DiskStallTimeout. A stalled node leads no
-	// partitions and is not ready. It recovers automatically.
+	// Stalled is how long a file operation has been blocked, in the disk or by a lack of file
+	// descriptors or space. It is 0 up to Config.DiskStallTimeout, and outside the journal for at least
+	// 8 s. A stalled node gives up its leaderships and is not ready. It recovers automatically.
 	Stalled time.Duration
 	// Err is the error of the last check of the free space. If it is not nil, Free is stale.
 	Err error
@@ -131,6 +131,19 @@ func (n *Node) degraded(p *parts) string {
 		problems = append(problems, why)
 	}
 	return strings.Join(append(problems, n.net.BrokenLinks()...), "; ")
+}
+
+// stallReason describes a disk stall that has lasted for late.
+func (n *Node) stallReason(late time.Duration) string {
+	if err := n.store.Shortage(); err != nil {
+		return shortageReason(err)
+	}
+
+	what := "a journal write" // which may consist of many operations that are only slow
+	if op := n.store.Internals().Slowest(); op.Age > late/2 {
+		what = op.Name + " " + op.Path
+	}
+	return fmt.Sprintf("%s has been blocked for %v: repair the disk, or replace the node", what, late)
 }
 
 func shortageReason(err error) string {

@@ -125,10 +125,7 @@ func (n *Node) readiness() (r Readiness, on signals) {
 	}
 
 	if late := p.host.Stalled(); late > 0 {
-		if err := n.store.Shortage(); err != nil {
-			return Readiness{DiskStalled, shortageReason(err)}, on
-		}
-		return Readiness{DiskStalled, fmt.Sprintf("a journal write has been blocked for %v", late)}, on
+		return Readiness{DiskStalled, n.stallReason(late)}, on
 	}
 
 	group := p.meta.GroupStatus()

@@ -45,7 +45,7 @@ groups:
         expr: increase(stele_journal_stalls_total[1h]) > 2
         labels: {severity: warning}
         annotations:
-          summary: "Node {{ $labels.node }} has a journal disk that hangs."
+          summary: "Node {{ $labels.node }} has a disk that hangs."
       - alert: SteleLeadershipUnstable
         expr: rate(stele_leadership_lost_total[5m]) > 0.1
         for: 10m

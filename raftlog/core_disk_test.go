@@ -221,3 +221,19 @@ func testUnhealthyLeaderTransfers(t *testing.T, unhealthy DiskState) {
 	}
 	require.Equal(t, RoleLeaderActive, b.cores[3].core.Status().Role, "it is asked again")
 }
+
+func TestADamagedReplicaThatWinsHandsOverAtOnce(t *testing.T) {
+	b := newCoreCluster(t, CoreOptions{}, 1, 2, 3)
+	leader := b.cores[1].core
+	leader.SetDisk(DiskDamaged)
+	b.drop = func(m anyMessage) bool { return m.GetType() == pb.MsgApp || m.GetType() == pb.MsgHeartbeat }
+	for i := 0; i < 40 && !leader.Status().Role.IsLeader(); i++ {
+		b.tick(1, 1)
+	}
+	b.tick(1, 1) // before any follower has responded
+	require.True(t, leader.Status().Role.IsLeader())
+
+	b.drop = nil
+	b.tick(1, 4)
+	require.False(t, leader.Status().Role.IsLeader())
+}

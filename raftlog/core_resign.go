@@ -81,7 +81,7 @@ func (c *Core) advanceResignation() {
 		return
 	}
 
-	if y.resigned && !stalled && len(c.contacts.peers) == 0 {
+	if urgent := y.resigned || c.disk == DiskDamaged; urgent && !stalled && len(c.contacts.peers) == 0 {
 		return // newly elected and no follower has responded yet; CheckQuorum bounds the wait
 	}
 
@@ -163,9 +163,9 @@ const (
 	// DiskFull means that free space is below the reserve. The replica transfers leadership
 	// away if it can, and declines transfers. It can still win an election.
 	DiskFull
-	// DiskDamaged means that part of this group's log is corrupt. Votes and acknowledgements do
-	// not depend on that part, so the replica behaves as with DiskFull, leaving leadership to a
-	// replica that can serve the whole log.
+	// DiskDamaged means that part of this group's log is corrupt, or that a file outside the journal
+	// does not respond. Votes and acknowledgements do not depend on those, so the replica behaves
+	// as with DiskFull, leaving leadership to a replica that can serve the whole log.
 	DiskDamaged
 	// DiskStalled means that a write has been pending for too long. The replica cannot
 	// acknowledge entries, so it must not lead. A leader transfers leadership or stops sending.

@@ -93,12 +93,17 @@ func (h *Host) SetDiskFull(full *DiskFullError) {
 
 // Stalled returns a lower bound on how long the current journal write or a prewrite (see
 // GroupOptions.Prewrite) has been pending, or the store has been waiting for file descriptors or
-// space. It returns 0 if that is less than Config.StallTimeout.
+// space. It returns 0 if that is less than Config.StallTimeout. Any other operation on the
+// store's files counts too, once it is also 8 s late for its size.
 func (h *Host) Stalled() time.Duration { return time.Duration(h.stalled.Load()) }
 
-// watchJournal detects disk stalls on each tick. It counts ticks instead of elapsed time, so
+// minFileStall is how late a file operation outside the journal must be to count as a stall. Most
+// run in the background, so they get more time, but a new leader must serve within 15 s.
+const minFileStall = 8 * time.Second
+
+// watchDisk detects disk stalls on each tick. It counts ticks instead of elapsed time, so
 // that a paused process does not mistake the pause for a stall.
-func (l *loop) watchJournal() {
+func (l *loop) watchDisk() {
 	q := &l.journal
 	if q.writing {
 		q.writingTicks++
@@ -109,13 +114,29 @@ func (l *loop) watchJournal() {
 		l.shortageTicks = 0
 	}
 
+	l.h.cfg.Store.Internals().Advance(time.Duration(l.stride) * l.h.cfg.Tick)
 	l.updateStall()
+}
+
+// journalStall returns how long the node has been unable to acknowledge entries, or 0 if that is
+// less than Config.StallTimeout.
+func (l *loop) journalStall() time.Duration {
+	late := time.Duration(max(l.journal.writingTicks, l.prewriteTicks(), l.shortageTicks)) * l.h.cfg.Tick
+	if late < l.h.cfg.StallTimeout {
+		return 0
+	}
+	return late
 }
 
 // updateStall begins or ends a stall according to the tick counts.
 func (l *loop) updateStall() {
-	late := time.Duration(max(l.journal.writingTicks, l.prewriteTicks(), l.shortageTicks)) * l.h.cfg.Tick
-	if late < l.h.cfg.StallTimeout {
+	store := l.h.cfg.Store
+	slowest := store.Internals().Slowest()
+	late := l.journalStall()
+	if slowest.Late() >= max(minFileStall, l.h.cfg.StallTimeout) {
+		late = max(late, slowest.Age)
+	}
+	if late == 0 {
 		l.endStall()
 		return
 	}
@@ -123,7 +144,10 @@ func (l *loop) updateStall() {
 	first := l.h.stalled.Swap(int64(late)) == 0
 	if first {
 		l.h.stats.stalls.Add(1)
-		l.h.cfg.Logger.Warn("journal disk is stalled; transferring leaderships", zap.Duration("for", late), zap.Error(l.h.cfg.Store.Shortage()))
+		l.h.cfg.Logger.Warn("disk is stalled; transferring leaderships",
+			zap.Duration("for", late), zap.String("file", slowest.Path), zap.Error(store.Shortage()))
+	}
+	if first || l.diskState() != l.disk {
 		l.diskChanged()
 	}
 }
@@ -136,7 +160,7 @@ func (l *loop) noteRoundDone() {
 
 func (l *loop) endStall() {
 	if late := l.h.stalled.Swap(0); late != 0 {
-		l.h.cfg.Logger.Info("journal disk is no longer stalled", zap.Duration("after", time.Duration(late)))
+		l.h.cfg.Logger.Info("disk is no longer stalled", zap.Duration("after", time.Duration(late)))
 		l.diskChanged()
 	}
 }
@@ -173,11 +197,14 @@ func (l *loop) diskOf(g *Group) DiskState {
 	return l.disk
 }
 
-// diskState returns the node-wide disk state, which is never DiskDamaged.
+// diskState returns the node-wide disk state.
 func (l *loop) diskState() DiskState {
 	switch {
-	case l.h.stalled.Load() != 0:
+	case l.journalStall() != 0:
 		return DiskStalled
+	case l.h.stalled.Load() != 0:
+		// Another file is stalled, which a group may not need. So a leader stays if no other can take over.
+		return DiskDamaged
 	case l.h.full.Load() != nil:
 		return DiskFull
 	default:

@@ -103,7 +103,7 @@
 // and serves all reads that arrived before it began. The next begins once their callers
 // have returned, so that those who read again share it. Each attempt has a request ID
 // that is unique across attempts, processes and replicas. A leader responds only after
-// it has committed an entry in its term. There are no lease reads.
+// it has committed an entry in its term, and keeps requests until then. There are no lease reads.
 //
 // # Sleep
 //
@@ -160,6 +160,8 @@
 //	                           back off until there is space
 //	the store waits for        as for a slow round
 //	descriptors or space
+//	another file operation is  the node transfers the leaderships that another voter
+//	8 s late for its size      takes, and accepts no transfers until it returns
 //	a log fails                its group fails; reopening it rebuilds the log from the journal
 //
 // A leader with a stalled disk must step down by itself, because its heartbeats need no

@@ -183,7 +183,7 @@ func (l *loop) tick() {
 	l.ticks++
 	l.h.ticks.Store(int64(l.ticks))
 	l.journal.idleTicks++
-	l.watchJournal()
+	l.watchDisk()
 
 	expire := l.ticks%(keepElections*l.h.cfg.ElectionTicks) == 0
 	if expire {

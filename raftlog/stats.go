@@ -30,7 +30,7 @@ type Stats struct {
 	Rotations   uint64
 	Checkpoints uint64
 	SyncLatency Histogram // duration of each round, including the write
-	Stalls      uint64    // rounds that took longer than Config.StallTimeout
+	Stalls      uint64    // times that the disk has stalled; see Host.Stalled
 
 	Proposals       uint64 // appended to a leader's log
 	ProposalsFailed uint64 // rejected, or failed with an unknown outcome

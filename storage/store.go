@@ -8,6 +8,8 @@ import (
 	"sync"
 
 	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/filewatch"
 )
 
 // ErrClosed is the error of a call on a closed Store or Log.
@@ -136,6 +138,7 @@ type Store struct {
 	fs      FS
 	reserve *reserve
 	reclaim *reclaimFS
+	watch   *filewatch.Watch
 	journal *journal
 	logs    *logSet
 
@@ -172,7 +175,11 @@ func Open(cfg Config) (*Store, error) {
 	// The reserve gets the unwrapped file system, because ballast must be freed at once.
 	spare := newReserve(cfg)
 	reclaim := newReclaimFS(cfg)
-	cfg.FS = reclaim
+	watch := new(filewatch.Watch)
+	cfg.FS = watchedFS{reclaim, watch}
+	if cfg.direct != nil {
+		cfg.direct = watchedDirectFS{cfg.direct, watch}
+	}
 	if cfg.Reserve > 0 {
 		cfg.FS = reserveFS{cfg.FS, spare}
 		// A checkpoint must be able to write the buffers when the disk is full.
@@ -213,6 +220,7 @@ func Open(cfg Config) (*Store, error) {
 		fs:      logs.fs,
 		reserve: spare,
 		reclaim: reclaim,
+		watch:   watch,
 		journal: j,
 		logs:    logs,
 	}

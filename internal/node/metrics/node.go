@@ -24,7 +24,7 @@ var Node = Table[NodeStats]{
 	Gauge("disk_free_bytes", "Free bytes available to the node.", func(s NodeStats) int64 { return s.DiskFree }),
 	Gauge("disk_ballast_bytes", "Bytes preallocated for the disk reserve.", func(s NodeStats) int64 { return s.DiskBallast }),
 	Flag("disk_full", "1 if writes are rejected because less than the reserve is left.", func(s NodeStats) bool { return s.DiskFull }),
-	Flag("disk_stalled", "1 if the journal's disk is stalled; the node then leads nothing.", func(s NodeStats) bool { return s.DiskStalled }),
+	Flag("disk_stalled", "1 if the disk is stalled; the node then gives up leadership.", func(s NodeStats) bool { return s.DiskStalled }),
 	Flag("clocks_disagree", "1 if the node's clock is over a minute off the cluster's, or no majority of the clocks agrees.",
 		func(s NodeStats) bool { return s.ClocksDisagree }),
 	Flag("fenced", "1 if the cluster is in a different recovery epoch than the node.", func(s NodeStats) bool { return s.Fenced }),

@@ -23,7 +23,7 @@ var Raft = Table[raftlog.Stats]{
 			return s.PrewrittenBytes
 		}),
 	Counter("journal_rotations_total", "Journal file rotations.", func(s raftlog.Stats) uint64 { return s.Rotations }),
-	Counter("journal_stalls_total", "Group commits slower than DiskStallTimeout.", func(s raftlog.Stats) uint64 { return s.Stalls }),
+	Counter("journal_stalls_total", "Times that the disk has stalled.", func(s raftlog.Stats) uint64 { return s.Stalls }),
 	Counter("checkpoints_total", "Checkpoints written.", func(s raftlog.Stats) uint64 { return s.Checkpoints }),
 	Counter("proposals_total", "Proposals accepted by local leaders.", func(s raftlog.Stats) uint64 { return s.Proposals }),
 	Counter("proposals_failed_total", "Proposals rejected or ended with an unknown outcome.", func(s raftlog.Stats) uint64 {

@@ -1,0 +1,83 @@
+// Package filewatch finds file operations that do not return.
+//
+// Package storage registers each operation in a data directory, and the raft loop ages them with its
+// ticks. An operation therefore reads no clock, and a paused process does not mistake the pause for a stall.
+package filewatch
+
+import (
+	"sync"
+	"time"
+)
+
+// slowDiskRate is the throughput, in bytes per second, down to which a disk counts as advancing.
+const slowDiskRate = 2 << 20
+
+// An Op is a file operation in progress.
+type Op struct {
+	Name  string // such as "write"
+	Path  string
+	Bytes int64 // that it may have to transfer
+	Age   time.Duration
+}
+
+// Late returns the part of the operation's age that its size does not explain. It can be negative.
+func (o Op) Late() time.Duration {
+	return o.Age - time.Duration(float64(o.Bytes)/slowDiskRate*float64(time.Second))
+}
+
+// A Watch holds the operations in progress. The zero value is ready, and it is safe for concurrent use.
+type Watch struct {
+	mu   sync.Mutex
+	ops  []Op // by Slot; as many as have run at once
+	free []Slot
+}
+
+// A Slot identifies an operation until it ends.
+type Slot int
+
+// Begin registers an operation.
+func (w *Watch) Begin(name, path string, bytes int64) Slot {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+
+	if len(w.free) == 0 {
+		w.free = append(w.free, Slot(len(w.ops)))
+		w.ops = append(w.ops, Op{})
+	}
+
+	slot := w.free[len(w.free)-1]
+	w.free = w.free[:len(w.free)-1]
+	w.ops[slot] = Op{Name: name, Path: path, Bytes: bytes}
+	return slot
+}
+
+// End notes that an operation has returned.
+func (w *Watch) End(slot Slot) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.ops[slot] = Op{}
+	w.free = append(w.free, slot)
+}
+
+// Advance adds d to the age of all operations.
+func (w *Watch) Advance(d time.Duration) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for i := range w.ops {
+		if w.ops[i].Name != "" {
+			w.ops[i].Age += d
+		}
+	}
+}
+
+// Slowest returns the operation that is late by the most, or the zero Op if none is late.
+func (w *Watch) Slowest() (slowest Op) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, op := range w.ops {
+		if op.Age > 0 && op.Late() > slowest.Late() {
+			slowest = op
+		}
+	}
+	return slowest
+}
