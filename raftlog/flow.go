@@ -141,7 +141,8 @@ func (d *commitDelay) expire() {
 //   - The last ping of the follower's node reports less space than the append needs, with those
 //     sent since. This covers all groups at once and ends as soon as space is freed.
 //   - The append starts where the previous one did, whatever the cause. The delay
-//     between such repeats doubles, up to maxResendElections election timeouts.
+//     between such repeats doubles, up to maxResendElections election timeouts. It ends when the
+//     follower reports that it no longer waits for its disk.
 const maxResendElections = 4
 
 // resend describes the last append with entries that went to a follower.
@@ -162,6 +163,19 @@ func (g *groupLoop) resend(r ReplicaID) *resend {
 	}
 	g.resends = append(g.resends, resend{replica: r})
 	return &g.resends[len(g.resends)-1]
+}
+
+// noteRecovery ends the delay of repeated appends if m is the first response of a follower that is no
+// longer busy. Its node is ready again, and its reads wait for those entries.
+func (g *groupLoop) noteRecovery(m *pb.Message) {
+	if m.GetType() != pb.MsgHeartbeatResp || m.GetRejectHint()&hintBusy != 0 {
+		return
+	}
+
+	from := ReplicaID(m.GetFrom())
+	if before := g.core.contacts.find(from); before != nil && before.hints&hintBusy != 0 {
+		g.resend(from).delay = 0
+	}
 }
 
 // limitOf returns the link to a follower's node if that node has limited disk space for the

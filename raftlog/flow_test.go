@@ -165,3 +165,14 @@ func TestLeaderBacksOff(t *testing.T) {
 		})
 	})
 }
+
+// Pings report no space for the metadata group, so the follower's heartbeat responses must end the backoff.
+func TestBackoffEndsWhenTheFollowerRecovers(t *testing.T) {
+	withLaggingNode(t, false, func(c *cluster, n *node) {
+		n.host.SetDiskFull(&raftlog.DiskFullError{Left: 1 << 20, Reserve: 64 << 20})
+		c.net.isolate(n.id, false)
+		virtual.Sleep(3700 * time.Millisecond) // early in the first pause of 40 ticks
+		n.host.SetDiskFull(nil)
+		c.catchesUpWithin(time.Second, n)
+	})
+}

@@ -364,6 +364,7 @@ func (l *loop) message(m inboundMessage) {
 	if !g.loop.sleepsThrough(m.m) {
 		l.touch(g)
 		l.noteReceived(g, m.m)
+		g.loop.noteRecovery(m.m)
 		l.step(m)
 		l.catchUp.observe(g, m.m)
 	}
