@@ -49,6 +49,7 @@ func withOneLeader(t *testing.T, test func(c *testcluster.Cluster, f *feature.Fi
 
 // Property: S7
 func TestALeaderWhoseDiskStallsInPartIsReplaced(t *testing.T) {
+	longtest.SkipSlow(t)
 	write := func(f *feature.Fixture) {
 		f.Write("t", 0, feature.Words("b")...)
 		require.Equal(f, "a b", f.Text("t"))
@@ -63,9 +64,28 @@ func TestALeaderWhoseDiskStallsInPartIsReplaced(t *testing.T) {
 	for _, tc := range []struct {
 		folder string
 		call   func(*feature.Fixture)
-	}{{"topics", write}, {"topics", create}, {"meta", create}} {
+		client bool
+	}{
+		{"topics", write, false},
+		{"topics", write, true},
+		{"topics", create, false},
+		{"meta", create, false},
+		{"meta", create, true},
+	} {
 		t.Run(tc.folder, func(t *testing.T) {
 			withOneLeader(t, func(c *testcluster.Cluster, f *feature.Fixture, leader int) {
+				member := feature.On(c.T, f.Current())
+				if tc.client {
+					client, err := stele.Connect(f.Ctx, stele.ClientConfig{
+						Cluster:   c.Config(0).Cluster,
+						Addrs:     []string{c.Member(leader).Addr},
+						Transport: c.Net.Transport("client:0"),
+					})
+					require.NoError(f, err)
+					defer client.Abort()
+					f.Use(client)
+				}
+
 				stall, end := context.WithCancel(f.Ctx)
 				defer end()
 				delayChanges(c.Member(leader).FS, tc.folder, func() { <-stall.Done() })
@@ -87,7 +107,7 @@ func TestALeaderWhoseDiskStallsInPartIsReplaced(t *testing.T) {
 					s := c.Node(leader).Status()
 					require.Equal(f, stele.DiskStalled, s.Readiness.Code)
 					require.NotEqual(f, s.Node, s.MetadataLeader)
-					require.NotEqual(f, s.Node, f.Replica("t").Leader)
+					require.NotEqual(f, s.Node, member.Replica("t").Leader)
 				}
 
 				end()
