@@ -12,6 +12,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/stelelog/stele/internal/durable"
 	"github.com/stelelog/stele/internal/fileowner"
 	"github.com/stelelog/stele/internal/textfile"
 )
@@ -95,7 +96,7 @@ type file struct {
 	text []byte
 }
 
-// write replaces the file at once, unless it has the text already. An existing file keeps its owner and mode.
+// write durably replaces the file at once, unless it has the text already. An existing file keeps its owner and mode.
 // A new one is for the owner of its directory alone, and a new directory for the owner of top.
 func (f file) write(top string) error {
 	if old, err := os.ReadFile(f.path); err == nil && bytes.Equal(old, f.text) {
@@ -106,22 +107,16 @@ func (f file) write(top string) error {
 	if err := fileowner.MkdirAll(dir, 0o700, top); err != nil {
 		return err
 	}
-	next, err := os.CreateTemp(dir, ".new")
-	if err != nil {
-		return err
-	}
-	defer os.Remove(next.Name())
 
-	if exists(f.path) {
-		err = fileowner.Keep(next.Name(), f.path)
-	} else {
-		err = fileowner.Inherit(next.Name(), dir)
-	}
-	if err == nil {
-		_, err = next.Write(f.text)
-	}
-	if err := errors.Join(err, next.Sync(), next.Close()); err != nil {
+	return durable.WriteFile(f.path, func(next *os.File) (err error) {
+		if exists(f.path) {
+			err = fileowner.Keep(next.Name(), f.path)
+		} else {
+			err = fileowner.Inherit(next.Name(), dir)
+		}
+		if err == nil {
+			_, err = next.Write(f.text)
+		}
 		return err
-	}
-	return os.Rename(next.Name(), f.path)
+	})
 }

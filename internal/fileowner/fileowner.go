@@ -9,6 +9,8 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+
+	"github.com/stelelog/stele/internal/durable"
 )
 
 // Keep gives next the owner, group and mode of the file old, which it is about to replace. It does nothing
@@ -42,7 +44,7 @@ func Inherit(path, model string) error {
 	return giveAway(path, info)
 }
 
-// MkdirAll is os.MkdirAll, and calls Inherit for each directory that it creates.
+// MkdirAll is os.MkdirAll. It makes each directory that it creates durable, and calls Inherit for it.
 func MkdirAll(dir string, perm fs.FileMode, model string) error {
 	parent := filepath.Dir(dir)
 	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) || parent == dir {
@@ -53,6 +55,11 @@ func MkdirAll(dir string, perm fs.FileMode, model string) error {
 		return err
 	}
 	if err := os.MkdirAll(dir, perm); err != nil {
+		return err
+	}
+
+	// A user may be allowed to write to a directory but not to open it.
+	if err := durable.SyncDir(parent); err != nil && !errors.Is(err, fs.ErrPermission) {
 		return err
 	}
 	return Inherit(dir, model)

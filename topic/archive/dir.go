@@ -10,7 +10,6 @@ import (
 	"os"
 	"path"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -19,6 +18,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/durable"
 	"github.com/stelelog/stele/internal/fileowner"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -105,7 +105,7 @@ func (d *dir) Create(_ context.Context, key string, data []byte) error {
 	// An object that exists may come from a call that failed before this.
 	for folder := path; folder != filepath.Dir(d.root) && folder != filepath.Dir(folder); {
 		folder = filepath.Dir(folder)
-		if err := syncFolder(folder); err != nil && (folder != filepath.Dir(d.root) || !errors.Is(err, fs.ErrPermission)) {
+		if err := durable.SyncDir(folder); err != nil && (folder != filepath.Dir(d.root) || !errors.Is(err, fs.ErrPermission)) {
 			return err
 		}
 	}
@@ -158,17 +158,6 @@ func sweep(scratch string) {
 			_ = os.Remove(filepath.Join(scratch, e.Name()))
 		}
 	}
-}
-
-func syncFolder(path string) error {
-	if runtime.GOOS == "windows" { // which cannot sync a folder
-		return nil
-	}
-	f, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	return errors.Join(f.Sync(), f.Close())
 }
 
 func (d *dir) Get(_ context.Context, key string) ([]byte, error) {

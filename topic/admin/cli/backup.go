@@ -11,13 +11,12 @@ import (
 	"net/http"
 	"net/url"
 	"os"
-	"path/filepath"
-	"runtime"
 	"strings"
 	"sync/atomic"
 	"time"
 
 	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/internal/durable"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/admin/internal/client"
 	"github.com/stelelog/stele/topic/backup"
@@ -59,7 +58,7 @@ func runBackup(ctx context.Context, args []string, con console) error {
 		defer response.Body.Close()
 
 		var s backup.Summary
-		err = createFile(*out, func(w io.Writer) (err error) {
+		err = createFile(ctx, *out, func(w io.Writer) (err error) {
 			m := startMeter(con.err, "received", io.TeeReader(response.Body, w), 0)
 			defer m.stop()
 			s, err = backup.Verify(m)
@@ -188,24 +187,17 @@ func post(ctx context.Context, c *client.Client, path string, query url.Values, 
 	return c.Stream(ctx, node, http.MethodPost, path, query, body)
 }
 
-// createFile durably creates a file with what fill writes, or leaves none.
-func createFile(name string, fill func(io.Writer) error) error {
-	f, err := os.CreateTemp(filepath.Dir(name), filepath.Base(name)+".*.partial")
-	if err != nil {
-		return err
-	}
-	defer os.Remove(f.Name())
-	if err := cmp.Or(fill(f), f.Sync(), f.Close()); err != nil {
-		return err
-	}
-	if err := os.Rename(f.Name(), name); err != nil || runtime.GOOS == "windows" { // which cannot sync a directory
-		return err
-	}
-	dir, err := os.Open(filepath.Dir(name))
-	if err != nil {
-		return err
-	}
-	return cmp.Or(dir.Sync(), dir.Close())
+// createFile durably creates a file with what fill writes, or leaves none, even if a signal ends the process.
+func createFile(ctx context.Context, name string, fill func(io.Writer) error) error {
+	partial := make(chan string, 1) // closed if there is no such file
+	stop := beforeSignal(ctx, func() { _ = os.Remove(<-partial) })
+	defer stop()
+	defer close(partial)
+
+	return durable.WriteFile(name, func(f *os.File) error {
+		partial <- f.Name()
+		return fill(f)
+	})
 }
 
 // backupFiles are open backup files that can be read more than once.

@@ -11,10 +11,8 @@ import (
 	"net/http"
 	"net/url"
 	"os"
-	"os/signal"
 	"strconv"
 	"strings"
-	"syscall"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/cmdline"
@@ -66,7 +64,7 @@ func (f *flags) change(ctx context.Context, c *client.Client, method, path strin
 		}
 	}
 	response := json.RawMessage("{}")
-	stop := f.warnOfSignals(ctx)
+	stop := beforeSignal(ctx, func() { fmt.Fprintln(f.io.err, "interrupted: "+effectUnknown) })
 	err := c.CallJSON(ctx, method, path, query, body, &response)
 	stop()
 	if err != nil {
@@ -132,39 +130,6 @@ func (f *flags) failedChange(err error) error {
 		fmt.Fprintln(f.io.err, effectUnknown)
 	}
 	return err
-}
-
-// warnOfSignals reports, until stop is called, a signal that ends the process. The signal still
-// ends it, so that a shell's loop stops too. A caller whose ctx can end handles signals itself.
-func (f *flags) warnOfSignals(ctx context.Context) (stop func()) {
-	if ctx.Done() != nil {
-		return func() {}
-	}
-	signals := make(chan os.Signal, 1)
-	done := make(chan struct{})
-	for _, sig := range []os.Signal{os.Interrupt, syscall.SIGTERM} {
-		if !signal.Ignored(sig) {
-			signal.Notify(signals, sig)
-		}
-	}
-	go func() {
-		defer close(done)
-		sig, ok := <-signals
-		if !ok {
-			return
-		}
-		fmt.Fprintln(f.io.err, "interrupted: "+effectUnknown)
-		signal.Stop(signals)
-		self, err := os.FindProcess(os.Getpid())
-		if err == nil && self.Signal(sig) != nil { // Windows has no other way
-			_ = self.Kill()
-		}
-	}()
-	return func() {
-		signal.Stop(signals)
-		close(signals)
-		<-done
-	}
 }
 
 // asks reports whether the operator wants to be asked. A value that is not understood means yes.

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 )
@@ -60,4 +61,29 @@ func TestAScriptIsNotAskedAndLogsNoValues(t *testing.T) {
 		require.Contains(t, errs.String(), "effect: deletes keys")
 		require.NotContains(t, errs.String(), "SECRET")
 	}
+}
+
+func TestAnInterruptedBackupLeavesNoFile(t *testing.T) {
+	t.Parallel()
+	slow := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Method != http.MethodPost {
+			_, _ = io.WriteString(w, "[]")
+			return
+		}
+		_ = http.NewResponseController(w).Flush()
+		<-r.Context().Done()
+	}))
+	t.Cleanup(slow.Close)
+	dir := t.TempDir()
+	files := func() []os.DirEntry {
+		all, _ := os.ReadDir(dir)
+		return all
+	}
+
+	cmd, _ := program(t, "backup -out "+dir+"/full", slow.URL)
+	require.NoError(t, cmd.Start())
+	require.Eventually(t, func() bool { return len(files()) > 0 }, time.Minute, time.Millisecond)
+	require.NoError(t, cmd.Process.Signal(syscall.SIGTERM))
+	require.EqualError(t, cmd.Wait(), "signal: terminated", "a shell must see the signal")
+	require.Empty(t, files())
 }

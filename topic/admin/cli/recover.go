@@ -17,6 +17,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/internal/durable"
 	"github.com/stelelog/stele/internal/textfile"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/admin/internal/client"
@@ -307,11 +308,7 @@ func keepPlan(file string, plan *stele.RecoveryPlan) error {
 	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
 		return err
 	}
-	dir, err := os.Open(filepath.Dir(file)) // which holds its name
-	if err != nil {
-		return err
-	}
-	return errors.Join(dir.Sync(), dir.Close())
+	return durable.SyncDir(filepath.Dir(file))
 }
 
 func writeIndented(out io.Writer, v any) error {
