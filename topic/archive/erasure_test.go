@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"bytes"
 	"testing"
 	"time"
 
@@ -87,5 +88,33 @@ func TestCorrectedClocksMakeNoHistoryOverdue(t *testing.T) {
 		overdue, err := s.archivers[0].turn.Load().findOverdue(s.Ctx)
 		require.NoError(s, err)
 		require.Empty(s, overdue)
+	})
+}
+
+// The first base has a value that compaction removes later, which changes nothing that a point records.
+func TestAnIdleArchiveErasesACompactedValue(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		s := newSite(feature.Start(t, 1, func(c *stele.Config) { c.EraseWithin = time.Hour }), new(bucket.Memory), brief)
+		s.Create("t", stele.TopicConfig{Compact: true})
+		for _, value := range []string{"the secret", "its successor"} {
+			s.Write("t", 0, stele.Record{Key: []byte("k"), Value: []byte(value)})
+		}
+		s.archive(0, s.Node(0))
+		s.sync()
+
+		stored := func() (all []byte) {
+			for key, err := range s.store.List(s.Ctx, "") {
+				require.NoError(t, err)
+				data, _ := s.store.Get(s.Ctx, key) // it may have been deleted since
+				all = append(all, data...)
+			}
+			return all
+		}
+		require.Contains(t, string(stored()), "the secret")
+
+		require.NoError(t, s.Node(0).CompactTopic(s.Ctx, "t"))
+		time.Sleep(4 * brief.Keep) // twice Keep, the grace period and the wait for a pass
+		require.False(t, bytes.Contains(stored(), []byte("the secret")))
+		require.Equal(t, "its successor", s.restored(Query{}, "t"))
 	})
 }

@@ -64,7 +64,7 @@ func (t *turn) start(ctx context.Context, job func(*upkeep)) {
 }
 
 // baseDue reports whether the next point should get a base: when the increments outweigh the last one,
-// or when that is older than Keep and not the only thing to restore.
+// or when that is older than Keep and may have data that the cluster no longer has.
 func (t *turn) baseDue() bool {
 	u := &t.upkeep
 	s := t.state
@@ -73,7 +73,10 @@ func (t *turn) baseDue() bool {
 	}
 
 	longChain := s.NewBytes >= max(s.BaseBytes, minChainBytes)
-	return u.broken || s.Damaged() || longChain || (s.NewBytes > 0 && s.BaseTime < t.Time.Cutoff(t.cfg.Keep))
+
+	// Compaction removes values without causing an increment, so erasure needs new bases of an idle cluster too.
+	outdated := s.NewBytes > 0 || t.ErasureStep > 0
+	return u.broken || s.Damaged() || longChain || (outdated && s.BaseTime < t.Time.Cutoff(t.cfg.Keep))
 }
 
 // startBase writes the base of the last point, and closes its cut.
