@@ -44,6 +44,7 @@ type RepeatConfig struct {
 // each node, as by Work. So it is handled at least once, and may overlap with an earlier one. A job
 // that fails 20 times, over 6 to 8 hours, goes to the topic "recurring-failed". The rule is the item
 // name of the scheduler "recurring". It lasts until it is canceled there, and each start adds it again.
+// If the queue is deleted, the next start creates it without the occurrences up to then.
 //
 // name has 1 to 128 of A-Z a-z 0-9 . _ -. An invalid argument makes setup fail with a
 // *stele.InvalidError. Below cluster version 6, the worker fails and restarts until the version rises.
@@ -126,6 +127,7 @@ func (r *repeater) declare(ctx context.Context) (*stele.Queue, *schedule.Schedul
 		}
 	}
 	cfg := stele.QueueConfig{
+		Start:          stele.FromEnd(), // earlier occurrences were given up when their queue was deleted
 		DeadLetter:     r.job.Failed(),
 		MaxAttempts:    20,
 		MaxRetryDelay:  time.Hour,

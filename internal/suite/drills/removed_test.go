@@ -63,6 +63,16 @@ func removeJob(name string, deleteQueue bool) func(*testing.T) (*stele.Node, fun
 			virtual.Sleep(2 * time.Minute)
 			require.Equal(t, before, end())
 			require.Empty(t, problems())
+
+			returned := time.Now()
+			runs := make(chan time.Time, 100)
+			runWorkers(t, node, func(s *service.Service) {
+				s.Repeat(name, "@every 10s", func(_ context.Context, due time.Time) error {
+					runs <- due
+					return nil
+				})
+			})
+			require.WithinRange(t, <-runs, returned, returned.Add(11*time.Second), "a job that returns makes up no runs")
 		}
 	}
 }
