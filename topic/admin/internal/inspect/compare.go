@@ -31,13 +31,14 @@ const (
 	resultNotCompared = "not compared"
 )
 
-// comparedReplica is a replica beside the longest one of its partition.
+// comparedReplica is a replica beside the longest one of its partition that begins where it does.
 type comparedReplica struct {
 	Dir           string `json:"dir"`
 	Start         int64  `json:"start_offset"`
 	HighWatermark int64  `json:"high_watermark"`  // up to which it was read, and compared
 	Broken        string `json:"error,omitempty"` // why it was not read to its end
-	Same          bool   `json:"same"`            // no difference from the longest one was found
+	Compared      bool   `json:"compared"`        // with at least one other replica
+	Same          bool   `json:"same"`            // it was compared, and does not differ from the longest one
 }
 
 type placeKey struct {
@@ -76,10 +77,10 @@ func (all *Inspection) Compare() {
 	}
 }
 
-// compareGroups compares each replica of a partition with the longest one, up to its own end.
-// A group is one directory's replica.
+// compareGroups compares each replica of a partition with the longest one that begins where it does, up to
+// its own end. A group is one directory's replica.
 func compareGroups(groups []*group) *comparison {
-	longest := slices.MaxFunc(groups, func(a, b *group) int { return cmp.Compare(a.HighWatermark, b.HighWatermark) })
+	longest := slices.MaxFunc(groups, byLength)
 	c := &comparison{End: longest.HighWatermark, Result: ResultEqual}
 
 	// These count replicas. One with another start or compaction pass than the longest cannot be compared with it.
@@ -88,7 +89,8 @@ func compareGroups(groups []*group) *comparison {
 	otherStart := 0
 	otherPass := 0
 	for _, g := range groups {
-		r := &comparedReplica{Start: g.Start, HighWatermark: g.HighWatermark, Broken: g.Broken, Same: true}
+		r := &comparedReplica{Start: g.Start, HighWatermark: g.HighWatermark, Broken: g.Broken}
+		r.Compared, r.Same = compareWithPeers(g, groups)
 		c.Replicas = append(c.Replicas, r)
 		if g.Broken != "" {
 			broken++
@@ -100,19 +102,12 @@ func compareGroups(groups []*group) *comparison {
 		nonEmpty++
 		if g.Start != longest.Start {
 			otherStart++
-			continue
-		}
-		if g.Compaction != longest.Compaction {
+		} else if g.Compaction != longest.Compaction {
 			otherPass++
-			continue
 		}
-
-		sum, ok := longest.sumAt(g.HighWatermark)
-		own, _ := g.sumAt(g.HighWatermark)
-		r.Same = ok && sum == own
 	}
 
-	different := slices.ContainsFunc(c.Replicas, func(r *comparedReplica) bool { return !r.Same })
+	different := slices.ContainsFunc(c.Replicas, func(r *comparedReplica) bool { return r.Compared && !r.Same })
 	switch {
 	case different:
 		c.Result = resultDifferent
@@ -132,6 +127,29 @@ func compareGroups(groups []*group) *comparison {
 		c.Why = "only one replica has records"
 	}
 	return c
+}
+
+func byLength(a, b *group) int { return cmp.Compare(a.HighWatermark, b.HighWatermark) }
+
+// compareWithPeers compares g with the longest of the replicas whose hashes cover the same records. all includes g.
+func compareWithPeers(g *group, all []*group) (compared, same bool) {
+	if g.HighWatermark == 0 {
+		// Without records, it can only be like the others in an empty partition.
+		mayHaveRecords := func(other *group) bool { return other.HighWatermark > 0 || other.Broken != "" }
+		empty := len(all) > 1 && !slices.ContainsFunc(all, mayHaveRecords)
+		return empty, empty
+	}
+
+	peers := slices.DeleteFunc(slices.Clone(all), func(other *group) bool {
+		return other.HighWatermark == 0 || other.Start != g.Start || other.Compaction != g.Compaction
+	})
+	if len(peers) < 2 {
+		return false, false
+	}
+
+	sum, ok := slices.MaxFunc(peers, byLength).sumAt(g.HighWatermark)
+	own, _ := g.sumAt(g.HighWatermark)
+	return true, ok && sum == own
 }
 
 // sumAt is the hash of the records below an offset; false if no entry of this
@@ -183,15 +201,23 @@ func (c *comparison) brokenEnds() string {
 // differences names the replicas that are not as the longest one, which may be
 // the wrong one itself.
 func (c *comparison) differences() string {
-	var as, others []string
+	var as, others, skipped []string
 	for _, r := range c.Replicas {
-		if r.Same {
+		switch {
+		case !r.Compared:
+			skipped = append(skipped, r.Dir)
+		case r.Same:
 			as = append(as, r.Dir)
-		} else {
+		default:
 			others = append(others, fmt.Sprintf("%s below offset %d", r.Dir, r.HighWatermark))
 		}
 	}
-	return fmt.Sprintf("%s from %s", strings.Join(others, ", "), strings.Join(as, " and "))
+
+	text := fmt.Sprintf("%s from %s", strings.Join(others, ", "), strings.Join(as, " and "))
+	if len(skipped) > 0 {
+		text += "; not compared: " + strings.Join(skipped, ", ")
+	}
+	return text
 }
 
 // Even reports whether no replica knows more than another.

@@ -41,7 +41,8 @@ func TestCompare(t *testing.T) {
 		{[]*group{replica(short...), replica()}, 5, resultNotCompared, "not compared: only one replica has records; 0 has [0, 5), 1 has [0, 0)"},
 		// One that has nothing yet does not keep the others from being compared.
 		{[]*group{replica(long...), replica(long...), replica()}, 9, ResultEqual, "equal, each as far as it goes"},
-		{[]*group{replica(long...), replica(recordState{9, a}), replica()}, 9, resultDifferent, "DIFFERENT: 1 below offset 9 from 0 and 2"},
+		{[]*group{replica(long...), replica(recordState{9, a}), replica()}, 9, resultDifferent, "DIFFERENT: 1 below offset 9 from 0; not compared: 2"},
+		{[]*group{from(4, replica(long...)), replica(short...), replica(recordState{5, b})}, 9, resultDifferent, "DIFFERENT: 2 below offset 5 from 1; not compared: 0"},
 		{[]*group{broken(replica()), replica(long...), replica(long...)}, 9, resultPartly, "compared only up to 0 of 9, as 0 cannot be read further"},
 		{[]*group{replica(long...), broken(replica(short...))}, 9, resultPartly, "compared only up to 5 of 9, as 1 cannot be read further"},
 		{[]*group{broken(replica(long...)), replica(recordState{9, a})}, 9, resultDifferent, "DIFFERENT"},
@@ -50,6 +51,7 @@ func TestCompare(t *testing.T) {
 		got := compareGroups(c.groups)
 		for i, r := range got.Replicas {
 			r.Dir = strconv.Itoa(i)
+			require.False(t, r.Same && c.result == resultNotCompared, c.says)
 		}
 		require.Equal(t, c.end, got.End, c.says)
 		require.Equal(t, c.result, got.Result, c.says)
