@@ -40,6 +40,7 @@ func TestDeadLettersOneByOne(t *testing.T) {
 		stop()
 		worker.Wait()
 		failed := time.Now()
+		require.Equal(h, new(api.Letters(6)), get[api.QueueList](h, "GET /queues").Queues[0].WaitingLetters, "before the periodic count")
 		list := func(query string) (text string) {
 			for _, l := range get[api.Page[api.DeadLetter]](h, "GET "+path+"/dead-letters?"+query).Items {
 				require.WithinDuration(h, failed, l.Failed, time.Second)

@@ -114,7 +114,7 @@ type QueueSummary struct {
 	Paused       bool   `json:"paused"`
 	Partial      bool   `json:"partial,omitempty"` // some partitions are not counted
 
-	WaitingLetters *Letters `json:"waiting_letters,omitempty"` // as of up to a minute ago
+	WaitingLetters *Letters `json:"waiting_letters,omitempty"` // the last known number, if they cannot be counted now
 }
 
 // A Job is an unfinished job of a queue.

@@ -14,6 +14,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/topic/admin/internal/api"
@@ -160,7 +162,7 @@ func (s *Server) listQueues(ctx context.Context, in topicRef) ([]api.QueueStatus
 const reportTimeout = 1500 * time.Millisecond
 
 func (s *Server) listAllQueues(ctx context.Context, _ none) (api.QueueList, error) {
-	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
+	asking, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
 
 	source := s.node.Internals().Status()
@@ -169,7 +171,7 @@ func (s *Server) listAllQueues(ctx context.Context, _ none) (api.QueueList, erro
 	failures := make([]error, len(members))
 	var calls sync.WaitGroup
 	for i, m := range members {
-		calls.Go(func() { reports[i], failures[i] = source.Ask(ctx, m.Node) })
+		calls.Go(func() { reports[i], failures[i] = source.Ask(asking, m.Node) })
 	}
 	calls.Wait()
 
@@ -193,7 +195,35 @@ func (s *Server) listAllQueues(ctx context.Context, _ none) (api.QueueList, erro
 	slices.SortFunc(list.Queues, func(a, b api.QueueSummary) int {
 		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Name, b.Name))
 	})
+	s.recountLetters(ctx, list.Queues)
 	return list, nil
+}
+
+// recountsAtOnce bounds the concurrent requests of recountLetters.
+const recountsAtOnce = 16
+
+// recountLetters replaces the reported numbers of waiting letters, which are up to a minute old, with
+// those that it can count within countWait.
+func (s *Server) recountLetters(ctx context.Context, queues []api.QueueSummary) {
+	ctx, cancel := context.WithTimeout(ctx, countWait)
+	defer cancel()
+
+	var counts errgroup.Group
+	counts.SetLimit(recountsAtOnce)
+	for i := range queues {
+		sum := &queues[i]
+		if sum.DeadLettered == 0 {
+			continue // it has no new letters, and a count would wake its partitions
+		}
+
+		counts.Go(func() error {
+			if q, err := s.node.OpenQueue(ctx, sum.Topic, sum.Name); err == nil {
+				sum.WaitingLetters = cmp.Or(waitingLetters(ctx, q), sum.WaitingLetters)
+			}
+			return nil
+		})
+	}
+	_ = counts.Wait() // none fails
 }
 
 // sumQueues adds up, by queue name, what the leaders of a topic's partitions report.
