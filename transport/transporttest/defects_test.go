@@ -7,9 +7,11 @@ import (
 	"errors"
 	"io"
 	"net"
+	"runtime"
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/transport"
 )
 
@@ -42,6 +44,7 @@ var defects = []defect{
 	{"a full control queue delays nothing else", whenFull(func() { <-time.After(10 * time.Millisecond) }), "Send blocked"},
 	{"a full control queue delays nothing else", slowClose, "Close must drop"},
 	{"a full append queue delays nothing else", oneQueue, "another peer"},
+	{"a full append queue delays nothing else", oneWriterPerClass, "another peer"},
 	{"a full bulk queue delays nothing else", oneReader, "the other classes"},
 
 	{"a call is answered", altersPeer(func(p *transport.Peer) { p.Addr = "" }), wrongValue},
@@ -172,6 +175,42 @@ func oneQueue(b *broken) {
 			data = oversized
 		}
 		b.Transport.Send(to, class, data)
+	}
+}
+
+// oneWriterPerClass has one queue for all peers, which drops its oldest frames. Its writer gives up on a
+// stalled peer after a timeout, so a later frame for another peer does arrive.
+func oneWriterPerClass(b *broken) {
+	open, stop := context.WithCancel(context.Background())
+	b.beforeClose(stop)
+
+	queues := map[transport.Class]chan func(){}
+	for _, class := range classes() {
+		queue := make(chan func(), 4096)
+		queues[class] = queue
+		go func() {
+			for open.Err() == nil {
+				select {
+				case write := <-queue:
+					write()
+				case <-open.Done():
+				}
+			}
+		}()
+	}
+
+	var timedOut atomic.Bool
+	b.send = func(to string, class transport.Class, data []byte) {
+		if len(queues[class]) == cap(queues[class]) {
+			<-queues[class]
+		}
+		queues[class] <- func() {
+			b.Transport.Send(to, class, data)
+			if b.full(class) && !timedOut.Swap(true) {
+				_ = clock.Sleep(open, clock.System(), 10*time.Second, nil)
+			}
+		}
+		runtime.Gosched() // lets the writer keep up while no peer is stalled
 	}
 }
 

@@ -15,6 +15,8 @@ const (
 	floodFrameBytes = 4 << 10
 	floodFrames     = 1 << 18
 	burstFrames     = 64
+	// mixedBursts is how many bursts alternate with a frame for another peer, whose queue must hold those.
+	mixedBursts = 512
 
 	// longestPause is how long a busy machine may delay a method that does not wait.
 	longestPause = 4 * time.Second
@@ -92,10 +94,26 @@ func fullQueueDelaysNothing(class transport.Class) func(*check, Network) {
 		a, b, _ := stall(t, net, class, nil)
 		c := begin(t, net.New(), identity("c"))
 		data := pattern(1, min(floodFrameBytes, net.MaxFrame))
-		flood(t, a, b.Addr(), class, data)
+		a.Send(c.Addr(), class, nil)
+		next(t, c.frames) // they are connected
 
-		a.Send(c.Addr(), class, data)
-		eventually(t, "a frame reaches another peer, which needs a queue of its own", func() bool { return len(c.frames) > 0 })
+		// A shared queue may recover after a timeout, or drop its oldest frames. So the other peer
+		// gets frames throughout, and none of them may be lost or late.
+		sent := 0
+		sendToOther := func(data []byte) {
+			a.Send(c.Addr(), class, data)
+			sent++
+		}
+		for range mixedBursts {
+			sendBurst(t, a, b.Addr(), class, data)
+			sendToOther(nil)
+		}
+		flood(t, a, b.Addr(), class, data)
+		sendToOther(data)
+
+		flooded := now()
+		eventually(t, "all frames reach another peer, which needs a queue of its own", func() bool { return len(c.frames) == sent })
+		require.Less(t, now().Sub(flooded), longestPause, "the frames for another peer waited for the stalled one")
 
 		for _, other := range classes() {
 			if other != class {
