@@ -564,6 +564,8 @@ var (
 		Advice: "Create or undelete the topic that the detail names, or remove the other cause that it gives. " +
 			"The records are kept until then.",
 	}
+	DeadLettersDenied = DeadLettersBlocked.variant("At once, if a group starts without the right to write them",
+		"Give its user the right that the detail names.").after(0)
 	RestoreFailed = &Kind{
 		Code:     "restore_failed",
 		Critical: true,
@@ -722,4 +724,13 @@ var Kinds = []*Kind{
 }
 
 // variants lists the kinds that share the code of one in Kinds.
-var variants = []*Kind{NodeReplaced, NodeDisposable, ClusterLost, RecurringJobsWaiting, JobsTimingOut, KafkaNotCommitting, DeadLettersLeft}
+var variants = []*Kind{
+	NodeReplaced,
+	NodeDisposable,
+	ClusterLost,
+	RecurringJobsWaiting,
+	JobsTimingOut,
+	KafkaNotCommitting,
+	DeadLettersLeft,
+	DeadLettersDenied,
+}

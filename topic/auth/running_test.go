@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/virtual"
@@ -304,4 +305,25 @@ func migrate(t *testing.T, s setup) {
 	require.Equal(t, feature.Count(0, f.next), c.Text("in"))
 	require.Less(t, f.slowest, 5*time.Second)
 	t.Logf("%d records; the slowest took %v", f.next, f.slowest)
+}
+
+func TestAGroupReportsAtItsStartThatItMayNotWriteDeadLetters(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		c := start(t, setup{}, 1)
+		c.Create("in", stele.TopicConfig{Replicas: 1})
+		c.Create("dead", stele.TopicConfig{Replicas: 1})
+		const rights = "worker topic:in view\nworker group:g read\nworker topic:dead "
+		c.rules(rights + "describe")
+		problems := func() []stele.Problem { return must(c.Current().Problems(c.Ctx)) }
+
+		c.OK(c.connect(c.config("worker")).NewConsumer(c.Ctx, stele.ConsumerConfig{Group: "g", Topics: []string{"in"}, DeadLetter: "dead"}))
+		time.Sleep(problem.ClientInterval + time.Second)
+		require.Len(t, problems(), 1)
+		require.Equal(t, "dead_letters_blocked", problems()[0].Code)
+		require.Contains(t, problems()[0].Detail, "write")
+
+		c.rules(rights + "write")
+		c.Until("the problem ends", func() bool { return len(problems()) == 0 })
+		require.Empty(t, c.Read("dead"))
+	})
 }

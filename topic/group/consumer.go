@@ -135,6 +135,9 @@ func (s *Service) NewConsumer(ctx context.Context, cfg Config) (_ *Consumer, err
 	s.consumers.Add(1)
 	c.spawn(func() { c.keepSession(revision) })
 	c.spawn(c.commitLoop)
+	if cfg.DeadLetter != "" && s.env.Meta.IsMirror() {
+		c.spawn(c.watchLetterRight)
+	}
 	return c, nil
 }
 

@@ -242,6 +242,9 @@ type Host interface {
 	// offset so that it skips no record written since a forced recovery. For the zero Mark, it
 	// returns the current epoch.
 	Resume(ctx context.Context, p Partition, m Mark) (Mark, error)
+	// CheckWrite returns an *auth.DeniedError if this node is a client that may not write to the
+	// partition. It makes one attempt, and writes nothing.
+	CheckWrite(ctx context.Context, p Partition) error
 }
 
 // A Refusal is a feature's own error. Its outcome is Refused.
