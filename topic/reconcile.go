@@ -138,10 +138,6 @@ func (rc *reconciler) pass(ctx context.Context, all bool) (time.Duration, error)
 	}
 
 	next := rc.openAll(ctx, missing)
-	if len(rc.restores) > 0 && restoreWait == 0 {
-		// openAll may have found a lost log, whose copy only the next pass starts.
-		restoreWait = firstRetry
-	}
 	for _, wait := range [...]time.Duration{scanWait, restoreWait} {
 		if wait > 0 && (next == 0 || wait < next) {
 			next = wait
@@ -410,7 +406,12 @@ func (rc *reconciler) clearFailure(at address) {
 func (rc *reconciler) nextRetry() time.Duration {
 	var next time.Duration
 	now := rc.m.cfg.Clock.Now()
-	for _, r := range rc.retries {
+	for at, r := range rc.retries {
+		repairing := rc.repairs[at] != nil && !notify.Closed(rc.repairs[at].done)
+		if repairing || rc.restores[at] != nil {
+			continue // it cannot open until that work ends, which causes a pass
+		}
+
 		if wait := max(r.at.Sub(now), time.Millisecond); next == 0 || wait < next {
 			next = wait
 		}

@@ -75,6 +75,17 @@ func (rc *reconciler) reconcileFills(ctx context.Context) {
 	rc.startFills()
 }
 
+// copies returns the number of log copies, for replicas that lag and for those that have lost their logs.
+func (rc *reconciler) copies() int {
+	n := len(rc.fills)
+	for _, s := range rc.restores {
+		if s.fill != nil {
+			n++
+		}
+	}
+	return n
+}
+
 // startFills starts log copies for the replicas that need one, up to fillsAtOnce in total.
 func (rc *reconciler) startFills() {
 	rc.m.mu.RLock()
@@ -86,12 +97,14 @@ func (rc *reconciler) startFills() {
 	}
 	rc.m.mu.RUnlock()
 
+	copies := rc.copies()
 	for _, r := range behind {
-		if len(rc.fills) >= fillsAtOnce {
+		if copies >= fillsAtOnce {
 			r.behind.Store(0) // its leader will prompt it again
 			continue
 		}
 		rc.fills[r.ID] = rc.m.startFill(r, raftlog.NodeID(r.behind.Load()))
+		copies++
 	}
 }
 

@@ -206,6 +206,7 @@ func (rc *reconciler) restore(topic string, place metastore.Partition, at addres
 	r.Place.Store(&place)
 	r.Lead.Store(&local.Leadership{})
 	rc.restores[at] = &lostLog{r: r}
+	rc.m.needsPass.Broadcast() // to start its copy
 	rc.m.cfg.Logger.Error("replica has lost its log; it stays closed until it has copied another replica's",
 		zap.String("topic", topic), zap.Uint32("partition", at.Partition), zap.Stringer("replica", id), zap.Error(lost))
 }
@@ -225,13 +226,6 @@ func (rc *reconciler) reconcileRestores(ctx context.Context, assigned []metastor
 	}
 
 	now := rc.m.cfg.Clock.Now()
-	busy := len(rc.fills)
-	for _, s := range rc.restores {
-		if s.fill != nil {
-			busy++
-		}
-	}
-
 	for at, s := range rc.restores {
 		a := wanted[at]
 		if a == nil || a.Replica != s.r.ID || a.Topic.State == metastore.TopicDeleting {
@@ -250,15 +244,24 @@ func (rc *reconciler) reconcileRestores(ctx context.Context, assigned []metastor
 			s.pause = nextPause(s.pause)
 			s.again = now.Add(s.pause)
 		}
+	}
+	return rc.startRestores(now)
+}
 
-		if s.fill == nil && !now.Before(s.again) && busy < fillsAtOnce {
+// startRestores starts the copies that are due, up to fillsAtOnce in total. Its result is that of reconcileRestores.
+func (rc *reconciler) startRestores(now time.Time) (next time.Duration) {
+	copies := rc.copies()
+	for _, s := range rc.restores {
+		due := s.fill == nil && !now.Before(s.again)
+		if due && copies < fillsAtOnce {
 			s.fill = rc.m.startFill(s.r, 0) // a closed replica knows no leader
-			busy++
+			copies++
 		}
 
-		copying := s.fill != nil && !s.fill.ended() // a copy wakes the reconciler when it ends
+		// A copy wakes the reconciler when it ends, which also serves those that wait for their turn.
+		woken := due || (s.fill != nil && !s.fill.ended())
 		wait := max(s.again.Sub(now), firstRetry)
-		if !copying && (next == 0 || wait < next) {
+		if !woken && (next == 0 || wait < next) {
 			next = wait
 		}
 	}
