@@ -10,8 +10,8 @@ import (
 )
 
 // Internals is not meant for hosts: it is exported only for the packages of this module.
-// It returns the file operations that are in progress in the data directory.
-func (s *Store) Internals() *filewatch.Watch { return s.watch }
+// It returns the file system of the data directory, with its operations in progress.
+func (s *Store) Internals() filewatch.Disk { return s.disk }
 
 // watchedFS registers its operations with a watch. It leaves out RemoveAll and List, which can take
 // any time on a healthy disk.

@@ -124,7 +124,7 @@ func checkHalted(fsys FS, dir string, epoch uint64) error {
 	return fmt.Errorf("%w; recorded in %s", cause, path)
 }
 
-// Preserve durably copies the sealed segment that sum describes to the conflicts
+// Preserve durably copies the file of the segment that has entry sum.First to the conflicts
 // directory of the Store and returns the path of the copy, which is never
 // removed. Call it before overwriting a segment that is intact but differs from
 // other replicas'. It returns ErrCompacted if the segment was trimmed. It is

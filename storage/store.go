@@ -138,7 +138,7 @@ type Store struct {
 	fs      FS
 	reserve *reserve
 	reclaim *reclaimFS
-	watch   *filewatch.Watch
+	disk    filewatch.Disk
 	journal *journal
 	logs    *logSet
 
@@ -220,7 +220,7 @@ func Open(cfg Config) (*Store, error) {
 		fs:      logs.fs,
 		reserve: spare,
 		reclaim: reclaim,
-		watch:   watch,
+		disk:    filewatch.Disk{Watch: watch, FS: watchedFS{reclaim, watch}},
 		journal: j,
 		logs:    logs,
 	}

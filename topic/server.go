@@ -24,7 +24,6 @@ import (
 	"github.com/stelelog/stele/topic/internal/producer/forward"
 	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/upkeep/move"
-	"github.com/stelelog/stele/topic/internal/upkeep/repair"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -518,6 +517,6 @@ func decodeFetched(resp []byte) (f partition.Fetched, err error) {
 	return f, nil
 }
 
-func (s *server) serveSums(_ context.Context, r *replica, _ byte, body []byte) ([]byte, error) {
-	return repair.ServeSums(&r.Replica, body)
+func (s *server) serveSums(ctx context.Context, r *replica, _ byte, body []byte) ([]byte, error) {
+	return s.m.repairer.ServeSums(ctx, &r.Replica, body)
 }

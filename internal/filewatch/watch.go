@@ -7,6 +7,8 @@ package filewatch
 import (
 	"sync"
 	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
 // slowDiskRate is the throughput, in bytes per second, down to which a disk counts as advancing.
@@ -30,6 +32,13 @@ type Watch struct {
 	mu   sync.Mutex
 	ops  []Op // by Slot; as many as have run at once
 	free []Slot
+}
+
+// A Disk is a file system with the Watch on its operations.
+type Disk struct {
+	*Watch
+	// FS neither waits for space nor draws on the reserve, so it suits files that a node can do without.
+	FS vfs.FS
 }
 
 // A Slot identifies an operation until it ends.

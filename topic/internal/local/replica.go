@@ -32,6 +32,7 @@ type Replica struct {
 	Repaired atomic.Int64           // bytes received to repair corruption
 	Copied   atomic.Int64           // bytes received by the latest copy of the whole log
 	Sums     Sums
+	Scrubbed atomic.Uint64          // the entry at which the scrub continues in its current round
 	Retains  atomic.Pointer[string] // why this leader's retention is held up, or nil
 	HeldBack atomic.Bool            // a hold has kept records well beyond the retention, as of the last pass as leader
 	Unerased atomic.Pointer[string] // what this leader should have erased, or nil

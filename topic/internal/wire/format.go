@@ -39,6 +39,8 @@ import (
 //	topic.clock     22                     nothing more
 //	topic.time      22                     nothing more; incarnation and partition are 0
 //	topic.sums      22    8  from          the first entry of a segment
+//	                30    8  last          optional, from cluster version 9: requests one digest,
+//	                                       of the entries up to this one; from may be any entry
 //
 // A response encodes the operation's error, so that errors work over any transport:
 //

@@ -1,7 +1,7 @@
 package repair
 
 import (
-	"encoding/binary"
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -19,6 +19,7 @@ import (
 // verifying its log, a replica compares the digests of its sealed segments, which depend only
 // on the entries, with the other replicas. It replaces a segment that differs from the
 // majority's. Without a majority it changes nothing and alerts the operator.
+// audit_newest.go covers the segment that is not sealed.
 
 // audited is the result of comparing one segment.
 type audited int
@@ -55,11 +56,24 @@ func audit(
 }
 
 // ServeSums responds to a request for the digests of r's segments.
-func ServeSums(r *local.Replica, body []byte) ([]byte, error) {
-	if len(body) != 8 {
-		return nil, wire.Malformed("digest request of %d bytes", len(body))
+func (rp *Repairer) ServeSums(ctx context.Context, r *local.Replica, body []byte) ([]byte, error) {
+	q, err := decodeSumsRequest(body)
+	if err != nil {
+		return nil, err
 	}
-	all := r.Sums.From(storage.Index(binary.LittleEndian.Uint64(body)), r.Group.Log().Start().Index)
+
+	var all []storage.SegmentSum
+	if q.last == 0 {
+		rp.restore(r) // the scrubber may not have started yet
+		all = r.Sums.From(q.first, r.Group.Log().Start().Index)
+	} else {
+		sum, err := rp.serveRange(ctx, r, q)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, sum)
+	}
+
 	all = all[:min(len(all), wire.MaxSums)]
 	return append(wire.ResponseHead(wire.SumSize*len(all)), wire.EncodeSums(all)...), nil
 }
@@ -85,9 +99,8 @@ func collectSums(first, last storage.Index, page func(first storage.Index) ([]st
 }
 
 // sumsOf requests up to wire.MaxSums digests from a remote replica.
-func (s *scrubber) sumsOf(node raftlog.NodeID, r *local.Replica, first storage.Index) ([]storage.SegmentSum, error) {
-	request := r.Address.Append(nil, 0)
-	request = binary.LittleEndian.AppendUint64(request, uint64(first))
+func (s *scrubber) sumsOf(node raftlog.NodeID, r *local.Replica, q sumsRequest) ([]storage.SegmentSum, error) {
+	request := q.append(r.Address.Append(nil, 0))
 	body, err := s.Env.Peers.Call(s.Env.Life, node, wire.MethodSums, request)
 	if err != nil {
 		return nil, err
@@ -95,19 +108,22 @@ func (s *scrubber) sumsOf(node raftlog.NodeID, r *local.Replica, first storage.I
 	return wire.DecodeSums(body)
 }
 
+// canOutvote reports whether r's partition has enough replicas for a comparison. Two cannot outvote each other.
+func canOutvote(r *local.Replica) bool { return len(r.Where().Replicas) >= 3 }
+
 // audit compares the digests of a just verified replica with those of the others, and replaces
-// segments that are in the minority.
-func (s *scrubber) audit(r *local.Replica) {
+// segments that are in the minority. It reports whether a difference remains.
+func (s *scrubber) audit(r *local.Replica) (wrong bool) {
 	mine := r.Sums.From(0, r.Group.Log().Start().Index)
 	place := r.Where()
-	if len(mine) == 0 || len(place.Replicas) < 3 {
-		return // two replicas cannot outvote each other
+	if len(mine) == 0 || !canOutvote(r) {
+		return false
 	}
 
 	known := map[storage.Index]map[raftlog.NodeID]storage.SegmentSum{}
 	for _, node := range s.Env.Others(place, 0) {
 		theirs, err := collectSums(mine[0].First, mine[len(mine)-1].First, func(first storage.Index) ([]storage.SegmentSum, error) {
-			return s.sumsOf(node, r, first)
+			return s.sumsOf(node, r, sumsRequest{first: first})
 		})
 		if err != nil {
 			r.Logger(s.Env.Logger).Debug("failed to get another replica's segment digests; skipping it in this round",
@@ -123,31 +139,43 @@ func (s *scrubber) audit(r *local.Replica) {
 		}
 	}
 
-	wrong := false
 	for _, sum := range mine {
 		switch result, agreed := audit(sum, known[sum.First], len(place.Replicas)); result {
 		case minority:
-			wrong = !s.replace(r, sum, agreed, known[sum.First]) || wrong
+			wrong = !s.replace(r, sum, agreed, known[sum.First], 0) || wrong
 		case undecided:
 			wrong = true
-			s.damaged(r, sum.First, fmt.Errorf(
-				"topic: the replicas of %v differ in entries %d to %d, and no majority agrees; manual inspection needed",
-				r.Address, sum.First, sum.Last))
+			s.undecided(r, sum)
 		}
 	}
+	return wrong
+}
 
-	if !wrong && s.pending[r] == nil {
-		s.markRepaired(r)
-	}
+// undecided reports entries on which no majority agrees.
+func (s *scrubber) undecided(r *local.Replica, sum storage.SegmentSum) {
+	s.damaged(r, sum.First, fmt.Errorf(
+		"topic: the replicas of %v differ in entries %d to %d, and no majority agrees; manual inspection needed",
+		r.Address, sum.First, sum.Last))
 }
 
 // replace fetches a segment from the majority's nodes. It reports whether the segment now
-// matches or was trimmed.
-func (s *scrubber) replace(r *local.Replica, mine, agreed storage.SegmentSum, others map[raftlog.NodeID]storage.SegmentSum) bool {
+// matches or was trimmed. until is 0 for a sealed segment. For a range of the newest one, it is
+// the last entry to fetch.
+func (s *scrubber) replace(
+	r *local.Replica,
+	mine, agreed storage.SegmentSum,
+	others map[raftlog.NodeID]storage.SegmentSum,
+	until storage.Index,
+) bool {
+	sealed := until == 0
 	reason := fmt.Errorf("topic: entries %d to %d of %v differ from those of the majority of replicas", mine.First, mine.Last, r.Address)
 	s.damaged(r, mine.First, reason)
 
-	kept, err := r.Group.Log().Preserve(mine)
+	var kept string
+	err := r.Group.Log().Sync() // the end of the log may be only in memory
+	if err == nil {
+		kept, err = r.Group.Log().Preserve(mine)
+	}
 	if errors.Is(err, storage.ErrCompacted) || errors.Is(err, storage.ErrClosed) {
 		return true
 	} else if err != nil {
@@ -160,7 +188,8 @@ func (s *scrubber) replace(r *local.Replica, mine, agreed storage.SegmentSum, ot
 		zap.String("copy", kept),
 		zap.Error(reason))
 
-	p := Target{Address: r.Address, Group: r.Where().Group, Replica: r.ID, agreed: true}
+	// Those who agree on one range may differ in the rest of the segment.
+	p := Target{Address: r.Address, Group: r.Where().Group, Replica: r.ID, agreed: sealed}
 	for node, sum := range others {
 		if sum == agreed {
 			p.Others = append(p.Others, node)
@@ -169,7 +198,11 @@ func (s *scrubber) replace(r *local.Replica, mine, agreed storage.SegmentSum, ot
 	slices.Sort(p.Others)
 
 	v := s.verifier(r, mine.First)
-	for v.Segment() == mine.First && s.Env.Life.Err() == nil {
+	segment := v.Segment()
+	if segment > mine.First {
+		return true // it was trimmed
+	}
+	for v.Segment() == segment && (sealed || v.Next() <= until) && s.Env.Life.Err() == nil {
 		before := v.Next()
 		n, err := s.Repairer.repair(s.Env.Life, p, r.Group.Log(), v)
 		r.Repaired.Add(n)
@@ -180,11 +213,11 @@ func (s *scrubber) replace(r *local.Replica, mine, agreed storage.SegmentSum, ot
 		if err == nil {
 			_, err = v.Reread()
 		}
-		if err == nil && v.Segment() == mine.First && v.Next() > agreed.Last {
+		if err == nil && sealed && v.Segment() == segment && v.Next() > agreed.Last {
 			// The local segment is longer than the majority's. Verify what follows, which fails if it is corrupt.
 			_, err = v.Step(1)
 		}
-		if err == nil && v.Segment() == mine.First && v.Next() == before {
+		if err == nil && v.Segment() == segment && v.Next() == before {
 			err = errors.New("the repair did not take effect")
 		}
 
@@ -193,6 +226,11 @@ func (s *scrubber) replace(r *local.Replica, mine, agreed storage.SegmentSum, ot
 			r.Group.SetDamaged(true)
 			return false // the next round tries again
 		}
+	}
+
+	if !sealed {
+		now, _, err := sumRange(r.Group.Log(), agreed.First, agreed.Last, 2*rangeBytes)
+		return err == nil && now == agreed
 	}
 
 	// The verifier checks only frames. It has put the segment's new digest in r.Sums, for this comparison.

@@ -25,6 +25,7 @@ type Repairer struct {
 
 	suspected   suspects
 	metadataLog metadataLog
+	earlier     earlierRound
 }
 
 // RepairLog verifies and repairs the parts of a log that opening it reads.

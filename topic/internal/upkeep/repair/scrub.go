@@ -33,12 +33,20 @@ type scrubber struct {
 	round   []*local.Replica  // still to be verified in this round
 	r       *local.Replica    // being verified
 	v       *storage.Verifier // of r
+	newest  *newestAudit      // of r, once v has reached the end
+	began   time.Time         // of this round, perhaps in an earlier process
 	due     time.Time         // of the next round
 	rest    time.Duration     // after each scrubBatch logs of this round
 	wake    time.Time         // end of the current rest
 	batch   int               // logs started since the last rest
 	pace    *clock.Pacer
 	pending map[*local.Replica]*pendingRepair
+
+	slowUntil map[raftlog.NodeID]time.Time // see slowNodePause
+
+	started bool // this process has begun or resumed a round
+	unsaved bool
+	saved   time.Time
 }
 
 // pendingRepair lists the suspect segments of a replica.
@@ -87,14 +95,19 @@ func (rp *Repairer) Scrub(interval time.Duration, bytesPerSecond int64) {
 		pending:  map[*local.Replica]*pendingRepair{},
 		pace:     &clock.Pacer{Clock: rp.Env.Clock, Rate: bytesPerSecond},
 	}
+	s.began = s.loadRound()
 	s.due = s.Env.Clock.Now().Add(firstRound)
+
 	clock.Loop(s.Env.Life, s.Env.Clock, nil, func() clock.Wake {
 		for s.Env.Life.Err() == nil {
 			_, reopened := s.Env.Meta.Leader() // also closed when a snapshot replaces the log
 			s.Metadata()                       // registers for reports of corrupt reads
 			suspected := s.suspected.Wait()
 			s.admit()
-			if wait := min(s.heal(), s.verify()); wait > 0 {
+			wait := min(s.heal(), s.verify())
+			s.admit() // or a segment that verify has skipped would be saved as intact
+			s.saveIfDue()
+			if wait > 0 {
 				return clock.Wake{After: wait, On: suspected, Or: reopened}
 			}
 		}
@@ -213,6 +226,7 @@ func (s *scrubber) repair(r *local.Replica, v *storage.Verifier, damage *storage
 // damaged records corruption, and reports it if it is new.
 func (s *scrubber) damaged(r *local.Replica, entry storage.Index, reason error) {
 	if r.Damage.Load() == nil {
+		s.unsaved = true
 		s.Damages.Add(1)
 		r.Logger(s.Env.Logger).Warn("replica log is corrupt; repairing it from other replicas", zap.Error(reason))
 		defer s.OnDamage(r, entry, reason)
@@ -230,6 +244,7 @@ func (s *scrubber) markRepaired(r *local.Replica) {
 	r.Logger(s.Env.Logger).Info("repaired replica log", zap.Int64("bytes", r.Repaired.Load()))
 	s.OnDamage(r, was.Entry, nil)
 	r.Repaired.Store(0)
+	s.unsaved = true
 }
 
 func (s *scrubber) target(r *local.Replica) Target {
@@ -251,8 +266,20 @@ func (s *scrubber) verify() time.Duration {
 		return max(s.due.Sub(now), time.Millisecond)
 	}
 
+	s.unsaved = true
+	step := s.read
+	if s.newest != nil {
+		step = s.compare
+	}
+	return max(s.pace.Due(now, step())-clock.PaceSlack, 0)
+}
+
+// read checks the next frames of the current log, and returns their size.
+func (s *scrubber) read() int {
 	n, err := s.v.Step(scrubStep)
 	s.Verified.Add(uint64(n))
+	s.r.Scrubbed.Store(uint64(s.v.Segment()))
+
 	var damage *storage.DamageError
 	switch {
 	case errors.As(err, &damage):
@@ -260,17 +287,31 @@ func (s *scrubber) verify() time.Duration {
 		if !s.v.Skip() {
 			s.v = nil
 		}
-	case err == nil && n == 0:
-		if !s.r.IsMetadata() {
-			s.checkSnapshot(s.r)
-			s.audit(s.r)
-		}
-		s.v = nil
-	case err != nil:
+	case err == nil && n == 0 && !s.r.IsMetadata():
+		s.checkSnapshot(s.r)
+		s.newest = s.beginNewest(s.r, s.v)
+	case err != nil || n == 0:
 		s.v = nil
 	}
+	return int(n)
+}
 
-	return max(s.pace.Due(now, int(n))-clock.PaceSlack, 0)
+// compare takes the next step in comparing the current log with other replicas, and returns the bytes read.
+func (s *scrubber) compare() int {
+	r := s.r
+	if !s.newest.done() {
+		return s.compareRange(r, s.newest)
+	}
+
+	wrong := s.audit(r) || s.newest.wrong
+	if !wrong && s.pending[r] == nil && r.Damage.Load() != nil {
+		s.markRepaired(r)
+	}
+
+	r.Scrubbed.Store(uint64(finished))
+	s.v = nil
+	s.newest = nil
+	return 0
 }
 
 // checkSnapshot verifies and repairs a replica's newest snapshot, which the next open reads.
@@ -286,29 +327,53 @@ func (s *scrubber) checkSnapshot(r *local.Replica) {
 
 // pick selects the round's next replica, starting a new round if one is due.
 func (s *scrubber) pick(now time.Time) bool {
-	if len(s.round) == 0 {
-		if now.Before(s.due) {
-			return false
-		}
-		s.due = now.Add(s.every)
-		if r := s.Metadata(); r != nil {
-			s.round = append(s.round, r)
-		}
-		s.round = append(s.round, s.Env.Replicas.All()...)
-		s.batch = 0
-		s.rest = min(maxRest, s.every/4/time.Duration(1+len(s.round)/scrubBatch))
+	if len(s.round) == 0 && !now.Before(s.due) {
+		s.beginRound(now)
 	}
+
 	for len(s.round) > 0 {
 		s.r = s.round[0]
 		s.round = s.round[1:]
 		if s.has(s.r) {
-			s.v = s.verifier(s.r, 0)
+			s.v = s.verifier(s.r, storage.Index(s.r.Scrubbed.Load()))
 			s.batch++
 			return true
 		}
 	}
 	s.r = nil
 	return false
+}
+
+// beginRound lists the logs to verify. The first call continues the round of the last process, however
+// old it is, so that every log has its turn. The metadata log is short, and is always included.
+func (s *scrubber) beginRound(now time.Time) {
+	// A round from the future was saved with a wrong clock, and must not put off the next.
+	resumes := !s.started && !s.began.IsZero() && !s.began.After(now)
+	if !resumes {
+		s.began = now
+	}
+	s.started = true
+	s.saved = now
+	s.due = now.Add(s.every - now.Sub(s.began))
+	s.slowUntil = map[raftlog.NodeID]time.Time{}
+
+	if r := s.Metadata(); r != nil {
+		r.Scrubbed.Store(0)
+		s.round = append(s.round, r)
+	}
+	for _, r := range s.Env.Replicas.All() {
+		next := s.restore(r)
+		if !resumes {
+			next = 0
+		}
+		r.Scrubbed.Store(uint64(next))
+		if next != finished {
+			s.round = append(s.round, r)
+		}
+	}
+
+	s.batch = 0
+	s.rest = min(maxRest, s.every/4/time.Duration(1+len(s.round)/scrubBatch))
 }
 
 // has reports whether r is still the open replica.
