@@ -59,7 +59,7 @@ func ExampleNode_AppliedCaughtUp() {
 	defer cluster.stop()
 
 	check(cluster.nodes["c"].Close(ctx))
-	_, err := cluster.nodes["a"].EnsureTopic(ctx, "orders", stele.TopicConfig{Replicas: 2})
+	_, err := cluster.nodes["a"].EnsureTopic(ctx, "orders", stele.TopicConfig{Replicas: 2, Retention: stele.Retention{Bytes: 1 << 30}})
 	check(err)
 
 	node := cluster.open(ctx, stele.Config{Name: "c", InitialMembers: cluster.initial})

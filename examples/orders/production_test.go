@@ -49,8 +49,9 @@ func TestAnEmailOutlastsAnOutageOfAnHour(t *testing.T) {
 
 func TestEveryDeclaredTopicIsBounded(t *testing.T) {
 	runShop(t, 1, func(f *feature.Fixture, _ func(method, path, body string) int) {
+		time.Sleep(time.Minute) // for the declarations of the recurring job
 		for _, topic := range f.Node(0).Topics() {
-			ofLibrary := strings.HasPrefix(topic.Name, "_stele.") || strings.HasPrefix(topic.Name, "recurring")
+			ofLibrary := strings.HasPrefix(topic.Name, "_stele.") || strings.HasPrefix(topic.Name, "recurring.") // snapshots and DeleteFinished bound these
 			require.True(f, ofLibrary || !topic.Config.Retention.IsZero(), topic.Name)
 		}
 	})
@@ -75,7 +76,7 @@ func TestRequestsEndWithoutAQuorum(t *testing.T) {
 		f.Kill(2)
 
 		began := time.Now()
-		require.Equal(f, http.StatusGatewayTimeout, call("POST", "/orders", `{"ID":"18"}`))
+		require.Equal(f, http.StatusServiceUnavailable, call("POST", "/orders", `{"ID":"18"}`), "the commit was never sent")
 		require.Equal(f, http.StatusServiceUnavailable, call("GET", "/orders/17", ""))
 		require.LessOrEqual(f, time.Since(began), 2*callTimeout+time.Second)
 	})

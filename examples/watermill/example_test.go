@@ -21,7 +21,8 @@ func Example() {
 	check(err)
 	defer node.Close(ctx)
 
-	publisher, err := watermill.NewPublisher(node, watermill.PublisherConfig{})
+	bounded := stele.TopicConfig{Retention: stele.Retention{Bytes: 1 << 30}}
+	publisher, err := watermill.NewPublisher(node, watermill.PublisherConfig{Topic: bounded})
 	check(err)
 	defer publisher.Close()
 	check(publisher.Publish("orders", message.NewMessage("order-1", []byte("paid"))))
