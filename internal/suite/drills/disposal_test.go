@@ -90,7 +90,7 @@ var disposalDrills = []drill{{
 // stallStore starts a node whose store does not load until finish is called.
 func stallStore(t *testing.T) (node *stele.Node, finish func()) {
 	loading, finish := context.WithCancel(t.Context())
-	c := startSimulated(t, 1, nil)
+	c := startSimulated(t, 1, func(cfg *stele.Config) { cfg.DiskStallTimeout = time.Hour }) // so that it stays ready
 	c.Member(0).FS.SetHook(func(op simfs.Op) error {
 		if op.Kind == simfs.OpMkdir && strings.Contains(op.Path, "/state/") {
 			<-loading.Done()
