@@ -265,6 +265,7 @@ func TestNothingIsHandedBackToANodeThatKeepsFailing(t *testing.T) {
 // slowStores makes a machine take a minute to open each store.
 func slowStores(cfg *stele.Config) {
 	slowTicks(cfg)
+	cfg.DiskStallTimeout = 2 * time.Minute // the delay stands for a large store, and not for a bad disk
 	cfg.FS.(*simfs.FS).SetHook(func(op simfs.Op) error {
 		if op.Kind == simfs.OpMkdir && strings.Contains(op.Path, "/state/") && !strings.Contains(op.Path, "/shared") {
 			testcluster.SleepIn(context.Background(), time.Minute)
