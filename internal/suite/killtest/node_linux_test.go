@@ -46,6 +46,7 @@ func TestMain(m *testing.M) {
 	n := &Node{}
 	must(json.Unmarshal([]byte(text), &n.spec))
 	must(rpc.Register(n))
+	must(rpc.Register(&LargeNode{spec: n.spec}))
 	rpc.ServeConn(pipes{os.Stdin, os.Stdout})
 }
 
