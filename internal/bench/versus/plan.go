@@ -117,6 +117,7 @@ func (p part) estimate() (total time.Duration) {
 		if c.Subject == "stele" {
 			total += 3 * time.Second // until cluster version 4
 		}
+		total += time.Duration(c.Keys) * 60 * time.Microsecond // to fill a store
 		fill := time.Duration(c.LoadBytes/mib) * 15 * time.Millisecond
 		switch c.Mode {
 		case "consume", "restart":

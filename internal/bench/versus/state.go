@@ -27,6 +27,15 @@ type Keys interface {
 	Put(ctx context.Context, key string, value []byte) (uint64, error)
 	// Swap fails unless the key has the given revision.
 	Swap(ctx context.Context, key string, value []byte, revision uint64) (uint64, error)
+	// PutAll writes up to 250 pairs in the subject's fastest way.
+	PutAll(ctx context.Context, pairs []keyValue) error
+}
+
+// A keyValue is a key with its value, and the place for its new revision.
+type keyValue struct {
+	key      string
+	value    []byte
+	revision *uint64
 }
 
 // keysPerWriter is how many keys each writer of the modes put and cas visits in turn, unless
@@ -53,16 +62,15 @@ func (r *run) put(ctx context.Context) error { return r.writeKeys(ctx, false) }
 func (r *run) cas(ctx context.Context) error { return r.writeKeys(ctx, true) }
 
 func (r *run) writeKeys(ctx context.Context, swap bool) error {
+	if r.Keys > 0 {
+		return r.overwriteFilled(ctx, swap)
+	}
+
 	keys, err := r.openKeys(ctx)
 	if err != nil {
 		return err
 	}
-	each := keysPerWriter
-	name := func(writer, i int) string { return fmt.Sprintf("key-%d-%d", writer, i) }
-	if r.Keys > 0 {
-		each = max(r.Keys/r.callers(), 1)
-		name = func(writer, i int) string { return scattered(writer*each + i) }
-	}
+	const each = keysPerWriter
 	api := "Put"
 	var revisions []uint64
 	if swap {
@@ -70,7 +78,7 @@ func (r *run) writeKeys(ctx context.Context, swap bool) error {
 		revisions = make([]uint64, r.Inflight*each)
 	}
 	return r.blocking(ctx, api, func(writer, i int, value []byte) (err error) {
-		key := name(writer, i%each)
+		key := fmt.Sprintf("key-%d-%d", writer, i%each)
 		if !swap {
 			_, err = keys.Put(ctx, key, value)
 		} else if revision := &revisions[writer*each+i%each]; *revision != 0 {
@@ -84,6 +92,10 @@ func (r *run) writeKeys(ctx context.Context, swap bool) error {
 
 // get measures reads of keys that do not change.
 func (r *run) get(ctx context.Context) error {
+	if r.Keys > 0 {
+		return r.readFilled(ctx)
+	}
+
 	keys, err := r.openKeys(ctx)
 	if err != nil {
 		return err

@@ -7,6 +7,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"golang.org/x/sync/errgroup"
 )
 
 func (s *hraftSubject) OpenMachine(context.Context) (func(context.Context, []byte) error, error) {
@@ -33,6 +34,22 @@ func (k etcdKeys) Put(ctx context.Context, key string, value []byte) (uint64, er
 		return 0, err
 	}
 	return uint64(response.Header.Revision), nil
+}
+
+func (k etcdKeys) PutAll(ctx context.Context, pairs []keyValue) error {
+	var ops []clientv3.Op
+	for _, p := range pairs {
+		ops = append(ops, clientv3.OpPut(p.key, string(p.value)))
+	}
+
+	response, err := k.client.Txn(ctx).Then(ops...).Commit()
+	if err != nil {
+		return err
+	}
+	for _, p := range pairs {
+		*p.revision = uint64(response.Header.Revision)
+	}
+	return nil
 }
 
 func (k etcdKeys) Swap(ctx context.Context, key string, value []byte, revision uint64) (uint64, error) {
@@ -73,6 +90,17 @@ func (s *natsSubject) OpenKeys(ctx context.Context) (keys Keys, err error) {
 
 func (natsKeys) Get(context.Context, string) ([]byte, error) {
 	return nil, fmt.Errorf("JetStream's reads ask no quorum: %w", errors.ErrUnsupported)
+}
+
+func (k natsKeys) PutAll(ctx context.Context, pairs []keyValue) error {
+	var puts errgroup.Group
+	for _, p := range pairs {
+		puts.Go(func() (err error) {
+			*p.revision, err = k.Put(ctx, p.key, p.value)
+			return err
+		})
+	}
+	return puts.Wait()
 }
 
 func (k natsKeys) Swap(ctx context.Context, key string, value []byte, revision uint64) (uint64, error) {

@@ -84,6 +84,19 @@ func (k steleKeys) Put(ctx context.Context, key string, value []byte) (uint64, e
 	return uint64(revision), err
 }
 
+func (k steleKeys) PutAll(ctx context.Context, pairs []keyValue) error {
+	var ops []kv.Op
+	for _, p := range pairs {
+		ops = append(ops, kv.Put(p.key, p.value))
+	}
+
+	revision, err := k.store.Commit(ctx, ops...)
+	for _, p := range pairs {
+		*p.revision = uint64(revision)
+	}
+	return err
+}
+
 func (k steleKeys) Swap(ctx context.Context, key string, value []byte, old uint64) (uint64, error) {
 	revision, err := k.store.Update(ctx, key, value, kv.Revision(old))
 	return uint64(revision), err
@@ -117,10 +130,8 @@ func (r *run) keys(ctx context.Context) error {
 		return err
 	}
 
-	// Repeated values would compress. These are windows of one random buffer.
-	random := randomValues(16<<20+r.ValueSize, 1)[0]
 	key := func(i int) string { return fmt.Sprintf("%016d", i) }
-	value := func(i int) []byte { return random[i*r.ValueSize%(16<<20):][:r.ValueSize] }
+	value := newValuePool(r.ValueSize).value
 
 	write := func(n int, pick func(int) int) error {
 		return inBatches(n, func(from, to int) error {

@@ -88,6 +88,12 @@ func TestSubjects(t *testing.T) {
 				}
 				require.NoError(t, err, mode)
 				require.Positive(t, float64(r.Ops)+r.Extra["gap_ms"]+r.Extra["goroutines"], mode)
+
+				if mode == "put" || mode == "cas" || mode == "get" {
+					r.Keys = 300
+					require.NoError(t, modes[mode](r, ctx), "%s in a filled store", mode)
+					require.Positive(t, r.Extra["fill_s"])
+				}
 			}
 		})
 	}

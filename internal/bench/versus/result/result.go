@@ -31,7 +31,7 @@ type Cell struct {
 	Codec    string        `json:"codec,omitempty"`    // of Stele's producers; empty for none
 	Arrivals int           `json:"arrivals,omitempty"` // independent calls per second, instead of Inflight callers
 	Delay    time.Duration `json:"delay_ns,omitempty"` // one way, between nodes
-	Keys     int           `json:"keys,omitempty"`     // of all writers together; zero for 64 each
+	Keys     int           `json:"keys,omitempty"`     // in the store; zero for 64 per writer
 	Prefetch int           `json:"prefetch,omitempty"` // jobs that each of Stele's nodes may lease ahead of its workers
 }
 
