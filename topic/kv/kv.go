@@ -96,7 +96,7 @@ type Config struct {
 // or about half a second, the other replicas are tried too. Later calls do not wait for it until it
 // has caught up. Leases and schedulers do the same.
 //
-// After a crash, a replica applies the last few megabytes again. When over half of the keys are
+// After a crash, a replica applies up to some tens of megabytes again. When over half of the keys are
 // deleted, the topic shrinks within a few minutes.
 type Store struct {
 	handle *stores.Reference

@@ -81,7 +81,7 @@ func filesOf(env stores.Env) (files []string, size int64, _ error) {
 func (m *Memory) openOwn(env stores.Env, stays bool) (*engine, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	e, err := m.openLocked(env.FS, env.Dir, env.Logger, max(m.memtable()/int64(m.engines+1), minMemtable))
+	e, err := m.openLocked(env.FS, env.Dir, env.Logger, max(m.share(64)/int64(m.engines+1), minMemtable))
 	if err == nil && stays {
 		m.own = append(m.own, e)
 	}

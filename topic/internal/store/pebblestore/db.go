@@ -198,7 +198,7 @@ func (db *DB) Write(f func(Writer)) error {
 // CacheBytes returns how much memory the store may use for a cache of its own. That is less
 // while many stores are open.
 func (db *DB) CacheBytes() int {
-	return int(db.memory.memtable() / max(db.memory.stores.Load(), 2))
+	return int(db.memory.share(64) / max(db.memory.stores.Load(), 2))
 }
 
 // View calls f with the state as of the last Commit, which does not change while f runs. It

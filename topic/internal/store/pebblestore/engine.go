@@ -50,7 +50,7 @@ type engine struct {
 }
 
 // openEngine opens or creates a database. A memtable starts at 256 KiB and grows only when it
-// fills up; a busy database has two to four.
+// fills up; a busy database has two or three.
 func openEngine(fs storage.FS, dir string, logger *zap.Logger, cache *pebble.Cache, memtable int64) (*engine, error) {
 	e := &engine{
 		fs:  fs,
@@ -71,13 +71,14 @@ func openEngine(fs storage.FS, dir string, logger *zap.Logger, cache *pebble.Cac
 		MemTableSize:  uint64(memtable),
 		DisableWAL:    true,
 		MaxOpenFiles:  128,
-		LBaseMaxBytes: 16 * memtable,
+		LBaseMaxBytes: 8 * memtable,
 	}
 
 	// Each compaction of level 0 rewrites the next level, which is far larger than a memtable.
 	opts.L0CompactionThreshold = 12
 	opts.L0StopWritesThreshold = 2 * congestedSublevels
-	opts.MemTableStopWritesThreshold = 4                 // a large batch takes the place of two
+	opts.MemTableStopWritesThreshold = 3 // the third takes the commands that are in the log when writers begin to wait
+
 	opts.Levels[0].FilterPolicy = bloom.FilterPolicy(10) // later levels inherit it
 
 	if err := e.guard.Run(func() (err error) {

@@ -43,7 +43,11 @@ type Memory struct {
 // the node's other limits do.
 func NewMemory(budget int64) *Memory { return &Memory{budget: min(budget, 8<<30)} }
 
-func (m *Memory) memtable() int64 { return min(max(m.budget/64, minMemtable), 16<<20) }
+// memtable returns the size of a full memtable. A larger one means fewer compactions, but comes out of the block cache.
+func (m *Memory) memtable() int64 { return m.share(32) }
+
+// share returns a fraction of the budget, within the limits of a memtable.
+func (m *Memory) share(divisor int64) int64 { return min(max(m.budget/divisor, minMemtable), 16<<20) }
 
 func sharedDir(fs storage.FS, storeDir string) string {
 	return fs.PathJoin(fs.PathDir(storeDir), stores.SharedDir)

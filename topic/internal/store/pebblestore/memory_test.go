@@ -78,7 +78,7 @@ func TestStoresShareOneDatabaseAndNoKeys(t *testing.T) {
 		all = append(all, n.filled(fmt.Sprint(i)))
 	}
 	require.EqualValues(t, 1, databases.Load())
-	require.LessOrEqual(t, int64(len(all)*all[0].CacheBytes()), n.memory.memtable())
+	require.LessOrEqual(t, int64(len(all)*all[0].CacheBytes()), n.memory.share(64))
 
 	require.NoError(t, all[1].Restore(bytes.NewReader(all[0].snapshot(func() {}))))
 	require.NoError(t, all[1].Commit([]byte("1")))
@@ -129,6 +129,7 @@ func TestDiscardFreesSpace(t *testing.T) {
 			require.NoError(t, large.Write(func(w Writer) { w.Set(fmt.Appendf(nil, "k%04d", i), value) }))
 			require.NoError(t, large.Commit([]byte("1")))
 		}
+		require.NoError(t, large.engine.guard.Run(large.engine.pebble.Flush))
 		require.NoError(t, large.Close())
 		require.Greater(t, n.diskBytes(), 7<<20)
 		n.discard("large")
