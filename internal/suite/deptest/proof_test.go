@@ -101,6 +101,7 @@ var removers = map[string]string{
 	"storage/recovery.go":      "a journal that was not finished",
 	"storage/reserve.go":       "ballast",
 	"storage/stage.go":         "an abandoned staged log",
+	"storage/stage_resume.go":  "the part of a staged log that is copied again, or that its sender has trimmed",
 
 	"topic/admin/cli/backup.go":                 "a partial archive",
 	"topic/admin/cli/quarantine_offline.go":     "a quarantined directory of a stopped node, named in full by an operator",
