@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -29,11 +30,13 @@ func TestAStoreIsCongestedBeforeItsCommitsBlock(t *testing.T) {
 
 		var offset storage.Offset
 		write := func() {
+			began := time.Now()
 			offset++
 			op := Op{Action: ActionPut, Key: fmt.Sprint(offset), Value: make([]byte, 256<<10)}
 			_, err := s.Apply(rsm.Entry{Offset: offset, Command: Command{Type: CommandCommit, Ops: []Op{op}}.Encode()})
 			require.NoError(t, err)
 			require.NoError(t, s.Commit([]byte("position")))
+			require.Zero(t, time.Since(began), "the commit waited for the disk")
 		}
 		for range 10 {
 			write()
@@ -41,10 +44,9 @@ func TestAStoreIsCongestedBeforeItsCommitsBlock(t *testing.T) {
 		}
 
 		var stalled atomic.Bool
-		released := make(chan struct{})
 		fs.SetHook(func(op simfs.Op) error {
 			if op.Kind == simfs.OpWrite && strings.HasSuffix(op.Path, ".sst") && !stalled.Swap(true) {
-				<-released
+				time.Sleep(time.Minute)
 			}
 			return nil
 		})
@@ -55,7 +57,7 @@ func TestAStoreIsCongestedBeforeItsCommitsBlock(t *testing.T) {
 			write()
 		}
 
-		close(released)
+		time.Sleep(2 * time.Minute)
 		require.False(t, congested())
 	})
 }
