@@ -203,8 +203,20 @@ func (w *trial) leases(n *stele.Node) *lease.Set {
 func (w *trial) acquire()     { must(w.leases(w.Current()).Acquire(w.Ctx, w.key, longLease)) }
 func (w *trial) leased() bool { return errOf(w.leases(w.Current()).Holder(w.Ctx, w.key)) == nil }
 
+// scheduler reuses handles: opening one would bring the metadata up to date.
 func (w *trial) scheduler(n *stele.Node) *schedule.Scheduler {
-	return must(schedule.Open(w.Ctx, n, "s", schedule.Config{}))
+	w.mu.Lock()
+	s := w.schedulers[n]
+	w.mu.Unlock()
+	if s != nil {
+		return s
+	}
+
+	s = must(schedule.Open(w.Ctx, n, "s", schedule.Config{}))
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.schedulers[n] = s
+	return s
 }
 
 func (w *trial) item(after time.Duration) schedule.Item {

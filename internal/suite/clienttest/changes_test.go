@@ -7,6 +7,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -67,9 +68,11 @@ type trial struct {
 	rival    *stele.Transactor
 	from, to string // members
 
-	producers map[*stele.Node]*stele.Producer
-	machines  map[*stele.Node]*state.Replica[int]
-	counts    tally // the machine of the healthy member
+	producers  map[*stele.Node]*stele.Producer
+	mu         sync.Mutex // guards schedulers
+	schedulers map[*stele.Node]*schedule.Scheduler
+	machines   map[*stele.Node]*state.Replica[int]
+	counts     tally // the machine of the healthy member
 }
 
 const (
@@ -108,6 +111,7 @@ func tryFaults(t *testing.T, c change, version uint64) {
 		f.Allow(time.Hour)
 		w := &trial{Fixture: f, change: c, Assertions: require.New(f), ids: version >= since.RequestIDs}
 		w.producers = map[*stele.Node]*stele.Producer{}
+		w.schedulers = map[*stele.Node]*schedule.Scheduler{}
 		defer func() {
 			if r := recover(); r != nil { // from must
 				f.Error(r)
