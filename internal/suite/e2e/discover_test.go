@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/pipenet"
 	"github.com/stelelog/stele/internal/testkit/simfs"
@@ -217,6 +218,10 @@ func TestJoinAtTheAddressOfADeadMember(t *testing.T) {
 		_, err := nodes[0].Bootstrap(t.Context(), stele.BootstrapOptions{})
 		require.NoError(t, err)
 		serves(t, nodes)
+
+		// Joins need a cluster version that all founders must announce first.
+		_, err = nodes[1].Internals().Await(t.Context(), "join", since.Membership)
+		require.NoError(t, err)
 
 		nodes[0].Abort()
 		cfg.Name = "successor"

@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -29,6 +30,14 @@ func markDisposable(c *testcluster.Cluster, i int, departure stele.Departure) {
 	m.Liveness.Disposable = true
 	m.Liveness.Departure = departure
 	c.Eventually(func() bool { return meta.ChangeMember(c.T.Context(), meta.Members(), m) == nil }, "it is marked")
+}
+
+// startDisposable starts members that are all disposable, and waits until the metadata says so. Until then,
+// placement takes some for fixed ones and prefers those.
+func startDisposable(c *testcluster.Cluster) {
+	startAtNewestVersion(c)
+	fixed := func(m stele.Member) bool { return !m.Liveness.Disposable }
+	c.Eventually(func() bool { return !slices.ContainsFunc(c.Node(0).Members(), fixed) }, "all are marked")
 }
 
 func TestWaitingDecommissionsKeepEveryCopy(t *testing.T) {
@@ -70,7 +79,7 @@ func TestDisposableReplicasAreRebuiltWithinTwoMinutes(t *testing.T) {
 			cfg.RebuildAfter = after
 		}
 		testcluster.Run(t, testcluster.Options{Nodes: 4, Config: config}, func(c *testcluster.Cluster) {
-			startAtNewestVersion(c)
+			startDisposable(c)
 			mustCreate(c, 0, "orders", 4)
 			victim := c.MetadataLeader()
 			id := memberAt(c, 0, victim).Node
@@ -101,7 +110,7 @@ func TestHandOverDoesNotWaitForADeadDestination(t *testing.T) {
 	}
 	testcluster.Run(t, testcluster.Options{Nodes: 4, Config: config}, func(c *testcluster.Cluster) {
 		t, ctx := c.T, c.T.Context()
-		startAtNewestVersion(c)
+		startDisposable(c)
 		orders, err := c.Node(0).CreateTopic(ctx, "orders", stele.TopicConfig{Partitions: 2 * metastore.MaxMoves, Replicas: 1})
 		require.NoError(t, err)
 

@@ -412,6 +412,7 @@ func TestALargeStoreMovesWithItsDatabase(t *testing.T) {
 		smallReserve(cfg)
 		cfg.MemoryBytes = 128 << 20
 		cfg.NoRebalance = true
+		cfg.DiskStallTimeout = 2 * time.Minute // the delays stand for a large store
 	}
 
 	run(t, options{size: 3, configure: smallMemtables}, func(f *fleet) {
@@ -441,7 +442,7 @@ func TestALargeStoreMovesWithItsDatabase(t *testing.T) {
 		slow := f.launch(1)[0]
 		slow.disk.SetHook(func(op simfs.Op) error {
 			if op.Kind == simfs.OpSync && strings.Contains(op.Path, "/state/") && strings.HasSuffix(op.Path, ".sst") {
-				testcluster.SleepIn(f.Context(), 12*time.Second)
+				testcluster.SleepIn(f.Context(), 10*time.Second)
 			}
 			return nil
 		})
