@@ -95,9 +95,10 @@ const (
 
 // Cluster version 9, not yet released.
 const (
-	KeyListings    = 9 // listing the keys of a store without transferring their values
-	RequestIDs     = 9 // changes of topics, members, groups and queues apply once under any retry
-	AvoidedMembers = 9 // new partitions avoid stopping, recent and disposable members
-	RangeDigests   = 9 // replicas compare their newest segments
-	ScrubProgress  = 9 // a scrub round continues after a restart
+	SnapshotNotices = 9 // a replica claims a snapshot that is due, and says if it fails
+	KeyListings     = 9 // listing the keys of a store without transferring their values
+	RequestIDs      = 9 // changes of topics, members, groups and queues apply once under any retry
+	AvoidedMembers  = 9 // new partitions avoid stopping, recent and disposable members
+	RangeDigests    = 9 // replicas compare their newest segments
+	ScrubProgress   = 9 // a scrub round continues after a restart
 )
