@@ -52,7 +52,11 @@ func (c identified) apply(t *tx) (any, error) {
 		return nil, errExpired
 	}
 
-	value, refusal, err := decide(t, c.Command)
+	inner := c.Command
+	if update, ok := inner.(updateTopic); ok {
+		inner = exactUpdate{update}
+	}
+	value, refusal, err := decide(t, inner)
 	t.fail(err)
 
 	// A refusal is recorded too. It is then final, even if an earlier attempt is still in flight.

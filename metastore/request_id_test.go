@@ -41,7 +41,8 @@ func (c *fakeCluster) loseResponse(meanwhile func()) {
 func addHour(c *TopicConfig) { c.Retention.Age += time.Hour }
 
 func TestConcurrentUpdatesAddUp(t *testing.T) {
-	for _, version := range []uint64{since.RequestIDs - 1, since.RequestIDs} {
+	// Without a request ID, the entry must apply as in the releases, which take it for a duplicate.
+	for version, want := range map[uint64]time.Duration{since.RequestIDs - 1: time.Hour, since.RequestIDs: 2 * time.Hour} {
 		withTopic(t, version, func(t *testing.T, _ *fakeCluster, leader, follower *Store) {
 			topic, err := follower.UpdateTopic(t.Context(), inc(1), func(c *TopicConfig) {
 				if c.Retention.Age == 0 {
@@ -51,7 +52,7 @@ func TestConcurrentUpdatesAddUp(t *testing.T) {
 				addHour(c)
 			})
 			require.NoError(t, err)
-			require.Equal(t, 2*time.Hour, topic.Config.Retention.Age)
+			require.Equal(t, want, topic.Config.Retention.Age)
 		})
 	}
 }

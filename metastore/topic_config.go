@@ -111,12 +111,9 @@ func (c updateTopic) apply(t *tx) (any, error) {
 
 	old := head.Config
 	to := c.To.settings()
-	// This holds even if the result is already in effect: two callers that each add one must add two.
-	if old.settings() != c.From.settings() {
-		return nil, ErrStale
-	}
-
-	if to != old.settings() {
+	switch old.settings() {
+	case to: // already in effect, as after a duplicate
+	case c.From.settings():
 		to.Partitions = old.Partitions
 		to.Replicas = old.Replicas
 		head.Config = to
@@ -125,8 +122,21 @@ func (c updateTopic) apply(t *tx) (any, error) {
 			return nil, err
 		}
 		t.putConfig(c.Incarnation, head)
+	default:
+		return nil, ErrStale
 	}
 	return t.readPartitions(head.topic(c.Incarnation)), nil
+}
+
+// exactUpdate is how an updateTopic applies under a request ID. That rules out a duplicate, so a result
+// that is already in effect is another caller's: two callers that each add one must add two.
+type exactUpdate struct{ updateTopic }
+
+func (c exactUpdate) apply(t *tx) (any, error) {
+	if head, err := t.changeable(c.Incarnation); err == nil && head.Config.settings() != c.From.settings() {
+		return nil, ErrStale
+	}
+	return c.updateTopic.apply(t)
 }
 
 // checkAttached checks a topic's new configuration against its parent or children.
