@@ -46,9 +46,9 @@ func (l *Log) Start() LogStart {
 type StagedLog struct {
 	log      *Log
 	reserve  *reserve
-	next     waypoint // position of the next frame
-	unsynced int      // bytes
-	overlap  []byte   // the header that the next frame must have, or nil; see ResumeLog
+	next     waypoint           // position of the next frame
+	unsynced int                // bytes
+	overlap  *[frameHeader]byte // the header that the next frame must have, or nil; see ResumeLog
 }
 
 // StageLog starts building a replacement for the log of a live replica, whose own log may be
@@ -168,7 +168,7 @@ func (g *StagedLog) Append(frames []byte) error {
 		return fmt.Errorf("storage: staged frames of %v: %w", g.log.replica, err)
 	}
 
-	if !bytes.HasPrefix(frames, g.overlap) {
+	if g.overlap != nil && !bytes.HasPrefix(frames, g.overlap[:]) {
 		return g.log.fail(fmt.Errorf("storage: the resumed log of %v belongs to another history", g.log.replica))
 	}
 	g.overlap = nil

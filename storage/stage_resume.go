@@ -71,7 +71,7 @@ func (s *Store) ResumeLog(st ReplicaState, start LogStart, last Index, progress 
 		return nil, errors.Join(fmt.Errorf("storage: resume a log of %v: %w", st.Replica, err), g.Abandon())
 	}
 	if scan.kept.Exists {
-		g.overlap = scan.header[:]
+		g.overlap = &scan.header
 	}
 	return g, nil
 }
