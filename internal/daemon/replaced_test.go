@@ -51,7 +51,7 @@ func (d *deployment) requireReplaced(why *Unready) {
 	defer client.Abort()
 	producer, err := client.NewProducer(stele.ProducerConfig{})
 	require.NoError(d, err)
-	_, err = producer.Produce(d.Within(time.Second), "t", stele.Record{Value: []byte("lost")})
+	_, err = producer.Produce(d.Within(10*time.Second), "t", stele.Record{Value: []byte("lost")}) // outlasts an election
 	require.Error(d, err)
 }
 
