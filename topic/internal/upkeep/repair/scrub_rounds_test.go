@@ -15,10 +15,18 @@ import (
 	"github.com/stelelog/stele/topic/internal/rig"
 )
 
-// restart stops a node after a checkpoint, so that its start does not rewrite the log.
 func (d *repairCluster) restart(id raftlog.NodeID, interval time.Duration, rate int64) {
+	d.stopCleanly(id)
+	d.startScrubbing(id, interval, rate)
+}
+
+// stopCleanly stops a node after a checkpoint, so that its start does not rewrite the log.
+func (d *repairCluster) stopCleanly(id raftlog.NodeID) {
 	require.NoError(d.T, d.Node(id).Host.Close(d.T.Context()))
 	d.Crash(id, simfs.Kill)
+}
+
+func (d *repairCluster) startScrubbing(id raftlog.NodeID, interval time.Duration, rate int64) {
 	d.Config = func(cfg *topic.Config) {
 		cfg.VerifyInterval = interval
 		cfg.VerifyBytesPerSecond = rate
@@ -87,11 +95,16 @@ func TestARestartKeepsDigestsAndDamage(t *testing.T) {
 		d := newRepairCluster(t, 13, 1)
 		d.UpgradeTo(9)
 		rig.Pass(5 * time.Minute)
-		d.restart(1, 24*time.Hour, 1<<30) // it reads nothing again, and still has a vote
+
+		// Node 1 is down until both have new digests. With an old one, it would outvote and repair the other.
+		d.stopCleanly(1)
 		d.forge(2, 0, 1)
 		d.forge(3, 0, 2)
 		d.restart(2, time.Minute, 1<<30)
 		d.restart(3, time.Minute, 1<<30)
+		rig.Pass(130 * time.Second)
+
+		d.startScrubbing(1, 24*time.Hour, 1<<30) // it reads nothing again, and still has a vote
 		rig.Pass(130 * time.Second)
 		require.ErrorContains(t, d.status(2).Damage, "no majority agrees")
 
