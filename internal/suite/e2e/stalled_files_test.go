@@ -80,6 +80,8 @@ func TestALeaderWhoseDiskStallsInPartIsReplaced(t *testing.T) {
 						Cluster:   c.Config(0).Cluster,
 						Addrs:     []string{c.Member(leader).Addr},
 						Transport: c.Net.Transport("client:0"),
+
+						CallTimeout: 15 * time.Second, // the promised time; a client can learn of the new leader seconds late
 					})
 					require.NoError(f, err)
 					defer client.Abort()
