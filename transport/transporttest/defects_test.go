@@ -202,7 +202,10 @@ func oneWriterPerClass(b *broken) {
 	var timedOut atomic.Bool
 	b.send = func(to string, class transport.Class, data []byte) {
 		if len(queues[class]) == cap(queues[class]) {
-			<-queues[class]
+			select {
+			case <-queues[class]:
+			default: // the writer has emptied it meanwhile
+			}
 		}
 		queues[class] <- func() {
 			b.Transport.Send(to, class, data)
