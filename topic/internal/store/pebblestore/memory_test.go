@@ -159,9 +159,13 @@ func TestFailedDatabaseLeavesNothingBehind(t *testing.T) {
 				}
 				return nil
 			})
+
+			// A compaction must have read a table before level 0 is deep enough to stop writes.
+			const size = 100 << 10
+			limit := 2 * congestedSublevels * int(n.memory.memtable()) / size
 			for i := 0; !hit.Load(); i++ {
-				require.Less(t, i, 100, fault)
-				_ = busy.Write(func(w Writer) { w.Set([]byte("k"), make([]byte, 100<<10)) })
+				require.Less(t, i, limit, fault)
+				_ = busy.Write(func(w Writer) { w.Set([]byte("k"), make([]byte, size)) })
 				_ = busy.Commit([]byte("1"))
 				if fault.kind != simfs.OpRead {
 					synctest.Wait()
