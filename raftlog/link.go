@@ -7,6 +7,8 @@ import (
 	"math/bits"
 	"sync/atomic"
 	"time"
+
+	"github.com/stelelog/stele/internal/codec"
 )
 
 // link tracks whether this host and one other can hear each other. It does no I/O.
@@ -206,13 +208,6 @@ const maxSleepRecordBytes = 7 * binary.MaxVarintLen64
 
 func isPing(frame []byte) bool { return len(frame) > 0 && frame[0] == pingVersion }
 
-func appendUvarints(b []byte, values ...uint64) []byte {
-	for _, v := range values {
-		b = binary.AppendUvarint(b, v)
-	}
-	return b
-}
-
 func (p ping) encode() []byte {
 	flags := uint64(min(p.timeout.Milliseconds(), math.MaxUint32)) << pingTimeoutShift
 	flags |= uint64(p.receiver) << pingReceiverShift
@@ -225,9 +220,9 @@ func (p ping) encode() []byte {
 	}
 
 	b := append(make([]byte, 0, maxSleepRecordBytes), pingVersion)
-	b = appendUvarints(b, flags, p.process, p.session, p.echo, p.sequence)
+	b = codec.AppendUvarints(b, flags, p.process, p.session, p.echo, p.sequence)
 	for _, r := range p.records {
-		b = appendUvarints(b, uint64(r.kind), uint64(r.group), uint64(r.from), uint64(r.to), r.periodID, uint64(r.term), uint64(r.index))
+		b = codec.AppendUvarints(b, uint64(r.kind), uint64(r.group), uint64(r.from), uint64(r.to), r.periodID, uint64(r.term), uint64(r.index))
 	}
 	return b
 }

@@ -27,6 +27,14 @@ func AppendBytes[T ~string | ~[]byte](b []byte, v T) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(v))), v...)
 }
 
+// AppendUvarints appends each value as a uvarint.
+func AppendUvarints[T ~int | ~int64 | ~uint32 | ~uint64](b []byte, values ...T) []byte {
+	for _, v := range values {
+		b = binary.AppendUvarint(b, uint64(v))
+	}
+	return b
+}
+
 // AppendBool appends one byte, 0 or 1.
 func AppendBool(b []byte, v bool) []byte {
 	if v {

@@ -168,9 +168,9 @@ type jobPage struct {
 }
 
 func (p jobPage) encode() []byte {
-	b := queuestate.AppendUints(p.next.Append(codec.AppendBool(nil, p.more)), uint64(len(p.jobs)))
+	b := codec.AppendUvarints(p.next.Append(codec.AppendBool(nil, p.more)), uint64(len(p.jobs)))
 	for _, j := range p.jobs {
-		b = queuestate.AppendUints(b, uint64(j.Offset), uint64(j.Attempts), uint64(max(j.Until.UnixMilli(), 0)))
+		b = codec.AppendUvarints(b, uint64(j.Offset), uint64(j.Attempts), uint64(max(j.Until.UnixMilli(), 0)))
 		b = flat.Append(codec.AppendBytes(b, j.Error), &j.Record)
 	}
 	return b

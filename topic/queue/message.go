@@ -37,7 +37,7 @@ type Receipt struct {
 // MarshalText returns an opaque, URL-safe encoding.
 func (r Receipt) MarshalText() ([]byte, error) {
 	b := append([]byte{version}, r.partition.Incarnation[:]...)
-	b = r.item.Lease.Append(queuestate.AppendUints(b, uint64(r.partition.Index), uint64(r.item.Offset)))
+	b = r.item.Lease.Append(codec.AppendUvarints(b, uint64(r.partition.Index), uint64(r.item.Offset)))
 	return base64.RawURLEncoding.AppendEncode(nil, b), nil
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/once"
 	"github.com/stelelog/stele/internal/since"
@@ -156,16 +157,16 @@ func (s *server) status(format queuestate.Format, id queuestate.Token, withOldes
 	var more []byte
 	err = s.viewQueue(id, func(q *queuestate.Queue, start, end storage.Offset) {
 		c := q.Counts(end)
-		response = queuestate.AppendUints(nil, c.Depth, c.Leased, c.Delayed, c.Failed, q.Acked, q.DeadLettered, q.Removed)
+		response = codec.AppendUvarints(nil, c.Depth, c.Leased, c.Delayed, c.Failed, q.Acked, q.DeadLettered, q.Removed)
 		if format >= queuestate.V2 {
-			more = queuestate.AppendDefinitions(queuestate.AppendUints(nil, q.Discarded),
+			more = queuestate.AppendDefinitions(codec.AppendUvarints(nil, q.Discarded),
 				[]queuestate.Definition{{Settings: q.Settings, Paused: q.Paused}}, format)
 		}
 		if format >= queuestate.V3 {
-			more = queuestate.AppendUints(more, q.Canceled)
+			more = codec.AppendUvarints(more, q.Canceled)
 		}
 		if withOldest {
-			more = queuestate.AppendUints(more, uint64(min(max(q.Oldest(), start), end)))
+			more = codec.AppendUvarints(more, uint64(min(max(q.Oldest(), start), end)))
 		}
 		oldest = oldestOf(q, start, end)
 	})
@@ -177,7 +178,7 @@ func (s *server) status(format queuestate.Format, id queuestate.Token, withOldes
 		}
 		age = max(s.env.Time.Now().UnixMilli()-stamp, 0)
 	}
-	return append(queuestate.AppendUints(response, uint64(age)), more...), err
+	return append(codec.AppendUvarints(response, uint64(age)), more...), err
 }
 
 func (s *server) topicName() string {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/internal/status"
@@ -288,7 +289,7 @@ func (s *server) serveLetters(ctx context.Context, id queuestate.Token) ([]byte,
 		return nil, err
 	}
 	n, err := s.countLetters(ctx, id, false)
-	return queuestate.AppendUints(nil, n), unchanged(err)
+	return codec.AppendUvarints(nil, n), unchanged(err)
 }
 
 // countLetters counts a queue's waiting letters and lists them as a problem. If stale is set, it wakes no

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
@@ -96,7 +97,7 @@ func (s *server) watch(ctx context.Context, id queuestate.Token, local bool) ([]
 			continue
 		}
 		if n > 0 || err != nil || ctx.Err() != nil {
-			return queuestate.AppendUints(nil, uint64(n)), err
+			return codec.AppendUvarints(nil, uint64(n)), err
 		}
 
 		yields = 0

@@ -4,6 +4,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/topic/internal/deliver/flat"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/copystate"
@@ -64,7 +65,7 @@ func newRequest(f queuestate.Format, to ext.Partition, limit int, op queuestate.
 	return ext.Request{
 		To:      to,
 		Feature: ext.Queues,
-		Body:    op.Append(queuestate.AppendUints(f.Append(nil), uint64(limit)), f),
+		Body:    op.Append(codec.AppendUvarints(f.Append(nil), uint64(limit)), f),
 	}
 }
 
@@ -80,7 +81,7 @@ func (t timing) append(b []byte, f queuestate.Format) []byte {
 	if f < queuestate.V2 {
 		return b
 	}
-	return queuestate.AppendUints(b, uint64(t.visibility), uint64(t.retryDelay), uint64(t.maxRetryDelay), uint64(t.timeout))
+	return codec.AppendUvarints(b, uint64(t.visibility), uint64(t.retryDelay), uint64(t.maxRetryDelay), uint64(t.timeout))
 }
 
 func appendMessages(b []byte, available int, items []queuestate.Item, records [][]byte, r queuestate.OpResult) []byte {
@@ -92,11 +93,11 @@ func appendMessages(b []byte, available int, items []queuestate.Item, records []
 			size = size + len(records[i]) + 8
 		}
 	}
-	b = r.Token.Append(queuestate.AppendUints(slices.Grow(b, size), uint64(available)))
-	b = queuestate.AppendUints(b, uint64(n))
+	b = r.Token.Append(codec.AppendUvarints(slices.Grow(b, size), uint64(available)))
+	b = codec.AppendUvarints(b, uint64(n))
 	for i, attempt := range r.Attempts {
 		if attempt > 0 {
-			b = append(queuestate.AppendUints(b, uint64(items[i].Offset), uint64(attempt)), records[i]...)
+			b = append(codec.AppendUvarints(b, uint64(items[i].Offset), uint64(attempt)), records[i]...)
 		}
 	}
 	return b

@@ -2,7 +2,6 @@ package archiving
 
 import (
 	"bytes"
-	"encoding/binary"
 	"errors"
 	"math"
 	"time"
@@ -65,13 +64,6 @@ var errMalformed = raftlog.Refused(errors.New("archive: malformed state or reque
 
 func newDecoder(b []byte) *codec.Decoder { return new(codec.NewDecoder(b, errMalformed)) }
 
-func appendUints[T ~int | ~int64 | ~uint32 | ~uint64](b []byte, values ...T) []byte {
-	for _, v := range values {
-		b = binary.AppendUvarint(b, uint64(v))
-	}
-	return b
-}
-
 func readInt(d *codec.Decoder) int64 { return int64(d.UvarintMax(math.MaxInt64)) }
 
 func readDuration(d *codec.Decoder) time.Duration {
@@ -79,20 +71,20 @@ func readDuration(d *codec.Decoder) time.Duration {
 }
 
 func (s *State) encode() []byte {
-	b := appendUints(appendUints([]byte{version}, s.revision), s.Every.Milliseconds(), s.MaxHold.Milliseconds())
-	b = codec.AppendBool(appendUints(b, uint64(s.Writer), s.Claim, uint64(max(s.Verified, 0))), s.Released)
-	b = appendUints(codec.AppendBytes(codec.AppendBytes(b, s.History), s.Parent), s.Epoch, s.Number)
-	b = appendUints(append(b, s.Last[:]...), len(s.Pending))
+	b := codec.AppendUvarints(codec.AppendUvarints([]byte{version}, s.revision), s.Every.Milliseconds(), s.MaxHold.Milliseconds())
+	b = codec.AppendBool(codec.AppendUvarints(b, uint64(s.Writer), s.Claim, uint64(max(s.Verified, 0))), s.Released)
+	b = codec.AppendUvarints(codec.AppendBytes(codec.AppendBytes(b, s.History), s.Parent), s.Epoch, s.Number)
+	b = codec.AppendUvarints(append(b, s.Last[:]...), len(s.Pending))
 	for _, id := range s.Pending {
 		b = append(b, id[:]...)
 	}
-	b = appendUints(appendUints(b, max(s.BaseTime, 0), s.BaseBytes, s.NewBytes), s.Lost, s.Breaks, uint64(max(s.BreakTime, 0)))
-	b = appendUints(codec.AppendBytes(codec.AppendBytes(codec.AppendBytes(b, s.Break), s.Failure), s.Upkeep), s.Paused.Milliseconds())
+	b = codec.AppendUvarints(codec.AppendUvarints(b, max(s.BaseTime, 0), s.BaseBytes, s.NewBytes), s.Lost, s.Breaks, uint64(max(s.BreakTime, 0)))
+	b = codec.AppendUvarints(codec.AppendBytes(codec.AppendBytes(codec.AppendBytes(b, s.Break), s.Failure), s.Upkeep), s.Paused.Milliseconds())
 	if len(s.Exclude) == 0 {
 		return b
 	}
 	b[0] = versionExcluding
-	b = appendUints(b, len(s.Exclude))
+	b = codec.AppendUvarints(b, len(s.Exclude))
 	for _, name := range s.Exclude {
 		b = codec.AppendBytes(b, name)
 	}
@@ -200,7 +192,7 @@ func DecodeSave(b []byte) (Save, bool) {
 }
 
 func appendPartition(b []byte, p ext.Partition) []byte {
-	return appendUints(append(b, p.Incarnation[:]...), p.Index)
+	return codec.AppendUvarints(append(b, p.Incarnation[:]...), p.Index)
 }
 
 func readPartition(d *codec.Decoder) (p ext.Partition) {
@@ -210,7 +202,7 @@ func readPartition(d *codec.Decoder) (p ext.Partition) {
 }
 
 func appendPartitions(b []byte, all []ext.Partition) []byte {
-	b = appendUints(b, len(all))
+	b = codec.AppendUvarints(b, len(all))
 	for _, p := range all {
 		b = appendPartition(b, p)
 	}
@@ -218,23 +210,23 @@ func appendPartitions(b []byte, all []ext.Partition) []byte {
 }
 
 func (o Offsets) append(b []byte) []byte {
-	b = appendUints(b, len(o))
+	b = codec.AppendUvarints(b, len(o))
 	for p, offset := range o {
-		b = appendUints(appendPartition(b, p), offset)
+		b = codec.AppendUvarints(appendPartition(b, p), offset)
 	}
 	return b
 }
 
 func (t Ticket) append(b []byte) []byte {
-	return codec.AppendBool(appendUints(b, t.Claim, t.Round), t.Done)
+	return codec.AppendBool(codec.AppendUvarints(b, t.Claim, t.Round), t.Done)
 }
 
 func readTicket(d *codec.Decoder) Ticket { return Ticket{d.Uvarint(), d.Uvarint(), d.Bool()} }
 
 func appendViews(b []byte, views []view) []byte {
-	b = appendUints(b, len(views))
+	b = codec.AppendUvarints(b, len(views))
 	for _, v := range views {
-		b = appendUints(appendUints(b, uint64(v.replica), uint64(v.Term), uint64(v.Index), uint64(len(v.voters))), v.voters...)
+		b = codec.AppendUvarints(codec.AppendUvarints(b, uint64(v.replica), uint64(v.Term), uint64(v.Index), uint64(len(v.voters))), v.voters...)
 	}
 	return b
 }

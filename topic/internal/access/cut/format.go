@@ -1,7 +1,6 @@
 package cut
 
 import (
-	"encoding/binary"
 	"errors"
 	"math"
 	"time"
@@ -22,18 +21,11 @@ const version = 1
 
 var errMalformed = raftlog.Refused(errors.New("cut: malformed data"))
 
-func appendUints(b []byte, values ...uint64) []byte {
-	for _, v := range values {
-		b = binary.AppendUvarint(b, v)
-	}
-	return b
-}
-
 func readOffset(d *codec.Decoder) storage.Offset { return storage.Offset(d.UvarintMax(math.MaxInt64)) }
 
 func (r Request) encode() []byte {
-	b := codec.AppendBytes(appendUints([]byte{version, byte(r.Op)}, r.Backup), r.Name)
-	return appendUints(b, uint64(r.From), uint64(r.Pause.Milliseconds()), uint64(r.Features))
+	b := codec.AppendBytes(codec.AppendUvarints([]byte{version, byte(r.Op)}, r.Backup), r.Name)
+	return codec.AppendUvarints(b, uint64(r.From), uint64(r.Pause.Milliseconds()), uint64(r.Features))
 }
 
 func decodeRequest(b []byte) (Request, error) {
@@ -54,7 +46,7 @@ func decodeRequest(b []byte) (Request, error) {
 }
 
 func (s *Snapshot) encode() []byte {
-	b := appendUints([]byte{version}, uint64(s.Term), uint64(s.Start), uint64(s.End), uint64(s.Features))
+	b := codec.AppendUvarints([]byte{version}, uint64(s.Term), uint64(s.Start), uint64(s.End), uint64(s.Features))
 	for id, state := range s.States {
 		if len(state) > 0 {
 			b = codec.AppendBytes(append(b, byte(id)), state)

@@ -1,7 +1,6 @@
 package fanstate
 
 import (
-	"encoding/binary"
 	"math"
 
 	"github.com/stelelog/stele/internal/codec"
@@ -57,7 +56,7 @@ type Request struct {
 
 // Encode returns the request's encoding.
 func (r Request) Encode() []byte {
-	b := appendUints([]byte{version, byte(r.Kind)}, r.Revision)
+	b := codec.AppendUvarints([]byte{version, byte(r.Kind)}, r.Revision)
 	if r.Kind == KindDeliver {
 		b = append(r.Span.Append(b), r.Batch...)
 	}
@@ -85,7 +84,9 @@ type Status struct {
 }
 
 // Encode returns the encoding of s.
-func (s Status) Encode() []byte { return appendCursors(appendUints(nil, uint64(s.End)), s.Cursors) }
+func (s Status) Encode() []byte {
+	return appendCursors(codec.AppendUvarints(nil, uint64(s.End)), s.Cursors)
+}
 
 // DecodeStatus decodes a Status.
 func DecodeStatus(data []byte) (Status, error) {
@@ -96,9 +97,9 @@ func DecodeStatus(data []byte) (Status, error) {
 
 // Command returns c as a command.
 func (c Sync) Command() []byte {
-	b := appendUints([]byte{version, commandSync}, c.Revision, c.Inbound, uint64(len(c.Children)))
+	b := codec.AppendUvarints([]byte{version, commandSync}, c.Revision, c.Inbound, uint64(len(c.Children)))
 	for _, child := range c.Children {
-		b = codec.AppendBool(appendUints(b, child.Epoch), child.FromStart)
+		b = codec.AppendBool(codec.AppendUvarints(b, child.Epoch), child.FromStart)
 	}
 	return b
 }
@@ -132,8 +133,8 @@ func decodeCommand(data []byte) (command any, err error) {
 
 // Append implements ext.Machine.
 func (s *State) Append(b []byte) []byte {
-	b = appendCursors(appendUints(append(b, version), s.Revision), s.Cursors)
-	return s.position.Append(codec.AppendBool(appendUints(b, s.inbound), s.open))
+	b = appendCursors(codec.AppendUvarints(append(b, version), s.Revision), s.Cursors)
+	return s.position.Append(codec.AppendBool(codec.AppendUvarints(b, s.inbound), s.open))
 }
 
 // Decode is an ext.Decoder.
@@ -148,14 +149,16 @@ func Decode(data []byte) (ext.Machine, error) {
 }
 
 // Append encodes s.
-func (s Span) Append(b []byte) []byte { return s.To.Append(s.From.Append(appendUints(b, s.Epoch))) }
+func (s Span) Append(b []byte) []byte {
+	return s.To.Append(s.From.Append(codec.AppendUvarints(b, s.Epoch)))
+}
 
 // ReadSpan decodes a Span.
 func ReadSpan(d *codec.Decoder) Span { return Span{d.Uvarint(), ReadPosition(d), ReadPosition(d)} }
 
 // Append encodes p.
 func (p Position) Append(b []byte) []byte {
-	return appendUints(b, uint64(p.Epoch), uint64(p.Offset), p.Lost)
+	return codec.AppendUvarints(b, uint64(p.Epoch), uint64(p.Offset), p.Lost)
 }
 
 // ReadPosition decodes a Position.
@@ -165,9 +168,9 @@ func ReadPosition(d *codec.Decoder) Position { return Position{readMark(d), d.Uv
 func NewDecoder(data []byte) *codec.Decoder { return new(codec.NewDecoder(data, ErrMalformed)) }
 
 func appendCursors(b []byte, cursors []Cursor) []byte {
-	b = appendUints(b, uint64(len(cursors)))
+	b = codec.AppendUvarints(b, uint64(len(cursors)))
 	for _, c := range cursors {
-		b = c.Position.Append(appendUints(b, c.Epoch, uint64(c.Anchor.Epoch), uint64(c.Anchor.Offset)))
+		b = c.Position.Append(codec.AppendUvarints(b, c.Epoch, uint64(c.Anchor.Epoch), uint64(c.Anchor.Offset)))
 	}
 	return b
 }
@@ -184,10 +187,3 @@ func readMark(d *codec.Decoder) ext.Mark {
 }
 
 func readOffset(d *codec.Decoder) storage.Offset { return storage.Offset(d.UvarintMax(math.MaxInt64)) }
-
-func appendUints(b []byte, values ...uint64) []byte {
-	for _, v := range values {
-		b = binary.AppendUvarint(b, v)
-	}
-	return b
-}

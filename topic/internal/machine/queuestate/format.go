@@ -71,14 +71,6 @@ const (
 	maxMillis     = 1 << 52 // sums do not overflow
 )
 
-// AppendUints appends each value as a uvarint.
-func AppendUints(b []byte, values ...uint64) []byte {
-	for _, v := range values {
-		b = binary.AppendUvarint(b, v)
-	}
-	return b
-}
-
 // ReadOffset decodes an offset.
 func ReadOffset(d *codec.Decoder) storage.Offset { return storage.Offset(d.UvarintMax(math.MaxInt64)) }
 
@@ -87,12 +79,12 @@ func ReadMillis(d *codec.Decoder) Millis { return Millis(d.UvarintMax(maxMillis)
 
 // Encode returns the bytes for Apply.
 func (c Command) Encode() []byte {
-	b := AppendUints(c.Format.Append(nil), uint64(c.Now), uint64(c.Start), uint64(len(c.Ops)))
+	b := codec.AppendUvarints(c.Format.Append(nil), uint64(c.Now), uint64(c.Start), uint64(len(c.Ops)))
 	for _, op := range c.Ops {
 		b = op.Append(b, c.Format)
 	}
 	if c.Format >= V2 {
-		b = AppendUints(b, uint64(c.Wall), uint64(c.Grace))
+		b = codec.AppendUvarints(b, uint64(c.Wall), uint64(c.Grace))
 	}
 	return b
 }
@@ -115,7 +107,7 @@ func decodeCommand(b []byte) (Command, error) {
 func (op Op) Append(b []byte, f Format) []byte {
 	b = op.Ticket.Append(b)
 	b = op.Token.Append(op.Queue.Append(append(b, byte(op.Kind))))
-	b = AppendUints(b, uint64(op.Wait), uint64(len(op.Items)))
+	b = codec.AppendUvarints(b, uint64(op.Wait), uint64(len(op.Items)))
 	var last storage.Offset
 	for _, item := range op.Items {
 		b = item.Lease.Append(binary.AppendVarint(b, int64(item.Offset-last)))
@@ -126,7 +118,7 @@ func (op Op) Append(b []byte, f Format) []byte {
 		b = codec.AppendBytes(b, op.Cause)
 	}
 	if f >= V2 && op.Kind == Resume {
-		b = AppendTasks(AppendUints(b, op.Shelf), op.Tasks)
+		b = AppendTasks(codec.AppendUvarints(b, op.Shelf), op.Tasks)
 	}
 	return b
 }
@@ -162,16 +154,18 @@ func ReadOp(d *codec.Decoder, f Format) Op {
 }
 
 // Append encodes s.
-func (s Slot) Append(b []byte) []byte { return AppendUints(b, uint64(s.Due), uint64(s.Offset)) }
+func (s Slot) Append(b []byte) []byte {
+	return codec.AppendUvarints(b, uint64(s.Due), uint64(s.Offset))
+}
 
 // ReadSlot decodes a Slot.
 func ReadSlot(d *codec.Decoder) Slot { return Slot{Millis(d.Uvarint()), ReadOffset(d)} }
 
 // AppendTasks encodes a list of tasks, which have bodies.
 func AppendTasks(b []byte, all []Task) []byte {
-	b = AppendUints(b, uint64(len(all)))
+	b = codec.AppendUvarints(b, uint64(len(all)))
 	for _, t := range all {
-		b = codec.AppendBytes(AppendUints(t.Slot.Append(b), uint64(t.Attempts)), t.Body)
+		b = codec.AppendBytes(codec.AppendUvarints(t.Slot.Append(b), uint64(t.Attempts)), t.Body)
 	}
 	return b
 }
@@ -189,7 +183,7 @@ func ReadTasks(d *codec.Decoder) []Task {
 
 // AppendDefinitions encodes a list of definitions.
 func AppendDefinitions(b []byte, all []Definition, f Format) []byte {
-	b = AppendUints(b, uint64(len(all)))
+	b = codec.AppendUvarints(b, uint64(len(all)))
 	for _, def := range all {
 		b = def.append(b, f)
 	}
@@ -208,12 +202,12 @@ func ReadDefinitions(d *codec.Decoder, f Format) []Definition {
 func (def Definition) append(b []byte, f Format) []byte {
 	b = codec.AppendBytes(codec.AppendBytes(b, def.Name), def.DeadLetter)
 	b = def.Generation.Append(def.ID.Append(b))
-	b = AppendUints(b, uint64(def.Visibility), uint64(def.MaxAttempts), uint64(def.Channel), uint64(len(def.Starts)))
+	b = codec.AppendUvarints(b, uint64(def.Visibility), uint64(def.MaxAttempts), uint64(def.Channel), uint64(len(def.Starts)))
 	for _, m := range def.Starts {
-		b = AppendUints(b, uint64(m.Epoch), uint64(m.Offset))
+		b = codec.AppendUvarints(b, uint64(m.Epoch), uint64(m.Offset))
 	}
 	if f >= V2 {
-		b = AppendUints(b, uint64(def.RetryDelay), uint64(def.MaxRetryDelay), uint64(def.Timeout))
+		b = codec.AppendUvarints(b, uint64(def.RetryDelay), uint64(def.MaxRetryDelay), uint64(def.Timeout))
 		b = codec.AppendBool(codec.AppendBool(b, def.DeleteFinished), def.Restored)
 	}
 	if f >= V3 {
@@ -248,16 +242,16 @@ func readDefinition(d *codec.Decoder, f Format) (def Definition) {
 // Append implements ext.Machine.
 func (s *State) Append(b []byte) []byte {
 	b = s.History.Append(b)
-	b = s.Revision.Append(AppendUints(s.Format.Append(b), uint64(s.Now), s.issued))
-	b = AppendUints(b, uint64(len(s.Queues)))
+	b = s.Revision.Append(codec.AppendUvarints(s.Format.Append(b), uint64(s.Now), s.issued))
+	b = codec.AppendUvarints(b, uint64(len(s.Queues)))
 	for _, q := range s.Queues {
 		b = q.appendState(b, s.Format)
 	}
 	if s.Format >= V2 {
-		b = AppendUints(b, uint64(s.Wall))
+		b = codec.AppendUvarints(b, uint64(s.Wall))
 	}
 	if s.Parks != 0 {
-		b = AppendUints(b, s.Parks)
+		b = codec.AppendUvarints(b, s.Parks)
 		for _, q := range s.Queues {
 			b = q.appendParked(b)
 		}
@@ -267,7 +261,7 @@ func (s *State) Append(b []byte) []byte {
 
 func (q *Queue) appendParked(b []byte) []byte {
 	s := &q.Shelf
-	b = AppendUints(s.Cursor.Append(AppendUints(b, s.ID)), s.Count, uint64(s.Next), uint64(s.lowest))
+	b = codec.AppendUvarints(s.Cursor.Append(codec.AppendUvarints(b, s.ID)), s.Count, uint64(s.Next), uint64(s.lowest))
 	for i := range q.records {
 		b = codec.AppendBytes(b, q.records[i].body)
 	}
@@ -288,27 +282,27 @@ func (q *Queue) readParked(d *codec.Decoder, parks uint64) {
 }
 
 func (q *Queue) appendState(b []byte, format Format) []byte {
-	b = AppendUints(q.append(b, format), q.Acked, q.DeadLettered, q.Removed, uint64(q.next), uint64(len(q.records)))
+	b = codec.AppendUvarints(q.append(b, format), q.Acked, q.DeadLettered, q.Removed, uint64(q.next), uint64(len(q.records)))
 	for _, r := range q.records {
-		b = r.lease.Append(AppendUints(b, uint64(r.offset), uint64(r.due), uint64(r.attempts), uint64(r.status)))
+		b = r.lease.Append(codec.AppendUvarints(b, uint64(r.offset), uint64(r.due), uint64(r.attempts), uint64(r.status)))
 		if format >= V2 {
 			b = codec.AppendBool(b, r.expired)
 		}
 	}
-	b = AppendUints(b, uint64(len(q.Failed)))
+	b = codec.AppendUvarints(b, uint64(len(q.Failed)))
 	for _, f := range q.Failed {
-		b = codec.AppendBool(f.Mark.Append(AppendUints(b, uint64(f.Offset), uint64(f.Attempts))), f.Rejected)
+		b = codec.AppendBool(f.Mark.Append(codec.AppendUvarints(b, uint64(f.Offset), uint64(f.Attempts))), f.Rejected)
 		if format >= V2 {
 			b = codec.AppendBytes(b, f.Cause)
 		}
 	}
 	if format >= V2 {
-		b = codec.AppendBytes(AppendUints(b, q.Discarded), q.formerDeadLetter)
+		b = codec.AppendBytes(codec.AppendUvarints(b, q.Discarded), q.formerDeadLetter)
 	}
 	if format >= V3 {
-		b = AppendUints(b, q.Canceled, uint64(len(q.tombstones)))
+		b = codec.AppendUvarints(b, q.Canceled, uint64(len(q.tombstones)))
 		for _, offset := range q.tombstones {
-			b = AppendUints(b, uint64(offset))
+			b = codec.AppendUvarints(b, uint64(offset))
 		}
 	}
 	return b

@@ -3,7 +3,6 @@ package txnstate
 import (
 	"bytes"
 	"cmp"
-	"encoding/binary"
 	"errors"
 	"maps"
 	"slices"
@@ -41,20 +40,13 @@ func compareTargets(a, b ext.Partition) int {
 	return cmp.Or(bytes.Compare(a.Incarnation[:], b.Incarnation[:]), cmp.Compare(a.Index, b.Index))
 }
 
-func appendUints(b []byte, values ...uint64) []byte {
-	for _, v := range values {
-		b = binary.AppendUvarint(b, v)
-	}
-	return b
-}
-
 func readStatus(d *codec.Decoder) Status { return Status(d.UvarintMax(uint64(Discarded))) }
 
 // Encode sorts r.Items and returns the encoding of r.
 func (r Request) Encode() []byte {
 	slices.SortFunc(r.Items, func(a, b copystate.Item) int { return compareTargets(a.To, b.To) })
 	b := append(make([]byte, 0, 64*(1+len(r.Ranges))+Size(r.Items...)), version, byte(r.Op))
-	b = appendUints(b, uint64(r.Session), r.Sequence, r.Nonce)
+	b = codec.AppendUvarints(b, uint64(r.Session), r.Sequence, r.Nonce)
 	b = codec.AppendBytes(codec.AppendBytes(b, r.Group), r.Name)
 	b = groupstate.AppendRanges(r.Mark.Append(b), r.Ranges)
 	for _, item := range r.Items {
@@ -90,7 +82,7 @@ func DecodeRequest(b []byte) (Request, error) {
 
 // Encode returns the encoding of r.
 func (r Response) Encode() []byte {
-	return r.Mark.Append(appendUints([]byte{version, byte(r.Status)}, uint64(r.Session)))
+	return r.Mark.Append(codec.AppendUvarints([]byte{version, byte(r.Status)}, uint64(r.Session)))
 }
 
 // DecodeResponse reverses Response.Encode.
@@ -103,10 +95,10 @@ func DecodeResponse(b []byte) (Response, error) {
 
 // Append implements ext.Machine.
 func (s *State) Append(b []byte) []byte {
-	b = appendUints(append(slices.Grow(b, s.size), version), s.channel, uint64(s.opened))
-	b = appendUints(s.discarded.Append(s.last.Append(b)), uint64(len(s.sessions)))
+	b = codec.AppendUvarints(append(slices.Grow(b, s.size), version), s.channel, uint64(s.opened))
+	b = codec.AppendUvarints(s.discarded.Append(s.last.Append(b)), uint64(len(s.sessions)))
 	for _, o := range s.sessions {
-		b = appendUints(b, uint64(o.id), o.nonce, o.sequence)
+		b = codec.AppendUvarints(b, uint64(o.id), o.nonce, o.sequence)
 		b = codec.AppendBytes(codec.AppendBytes(b, o.group), o.name)
 		b = o.used.Append(append(codec.AppendBool(b, o.fenced), byte(o.status)))
 	}

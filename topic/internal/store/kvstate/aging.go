@@ -18,7 +18,9 @@ type ageMark struct {
 	stamp    int64
 }
 
-func (a ageMark) encode() []byte { return appendUvarints([]byte{version}, a.revision, uint64(a.stamp)) }
+func (a ageMark) encode() []byte {
+	return codec.AppendUvarints([]byte{version}, a.revision, uint64(a.stamp))
+}
 
 func decodeAgeMark(b []byte) (ageMark, error) {
 	d := codec.NewDecoder(b, errMalformed)

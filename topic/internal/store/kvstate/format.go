@@ -120,19 +120,19 @@ func (c Command) Encode() []byte {
 	if c.Checked {
 		kind |= checkedBit
 	}
-	b := appendUvarints(append(make([]byte, 0, size), version, kind), c.HistoryBytes, uint64(len(c.Ops)))
+	b := codec.AppendUvarints(append(make([]byte, 0, size), version, kind), c.HistoryBytes, uint64(len(c.Ops)))
 	for _, op := range c.Ops {
-		b = appendUvarints(codec.AppendBool(append(b, byte(op.Action)), op.Conditional), op.Revision, uint64(op.TTL))
+		b = codec.AppendUvarints(codec.AppendBool(append(b, byte(op.Action)), op.Conditional), op.Revision, uint64(op.TTL))
 		b = codec.AppendBytes(codec.AppendBytes(b, op.Key), op.Value)
 	}
 	switch c.Type {
 	case CommandExpireBy, CommandAge:
-		b = appendUvarints(b, uint64(c.Now))
+		b = codec.AppendUvarints(b, uint64(c.Now))
 	case CommandDeleteRange:
 		b = codec.AppendBytes(codec.AppendBytes(b, c.First), c.End)
 	}
 	if c.Checked {
-		b = appendUvarints(b, uint64(c.Now))
+		b = codec.AppendUvarints(b, uint64(c.Now))
 	}
 	return b
 }
@@ -200,9 +200,9 @@ type Request struct {
 func (r Request) Encode() []byte {
 	b := append(make([]byte, 0, 24+len(r.First)+len(r.End)), version, byte(r.Type))
 	b = codec.AppendBytes(codec.AppendBytes(b, r.First), r.End)
-	b = appendUvarints(b, uint64(r.Limit), r.After, uint64(r.Wait.Milliseconds()))
+	b = codec.AppendUvarints(b, uint64(r.Limit), r.After, uint64(r.Wait.Milliseconds()))
 	if r.Type == RequestGetMany {
-		b = appendUvarints(b, uint64(len(r.Keys)))
+		b = codec.AppendUvarints(b, uint64(len(r.Keys)))
 		for _, key := range r.Keys {
 			b = codec.AppendBytes(b, key)
 		}
@@ -269,7 +269,7 @@ func (r Response) encode() []byte {
 	for _, it := range r.Items {
 		size += len(it.Key) + len(it.Value) + 24
 	}
-	return appendItems(appendUvarints(append(make([]byte, 0, size), byte(r.Status)), r.Revision, uint64(r.Index)), r.Items)
+	return appendItems(codec.AppendUvarints(append(make([]byte, 0, size), byte(r.Status)), r.Revision, uint64(r.Index)), r.Items)
 }
 
 // DecodeResponse decodes a response, whose values share b.
@@ -283,7 +283,7 @@ func DecodeResponse(b []byte) (Response, error) {
 }
 
 func appendItem(b []byte, it Item) []byte {
-	b = appendUvarints(append(b, byte(it.Action)), it.Revision, uint64(it.Expiry))
+	b = codec.AppendUvarints(append(b, byte(it.Action)), it.Revision, uint64(it.Expiry))
 	return codec.AppendBytes(codec.AppendBytes(b, it.Key), it.Value)
 }
 
@@ -337,9 +337,9 @@ func expiryKey(expiry int64, key string) []byte {
 }
 
 func (m *meta) encode() []byte {
-	b := appendUvarints([]byte{version}, m.revision, m.keys, m.floor, uint64(m.nextExpiry), m.historyBytes, m.unmarked)
+	b := codec.AppendUvarints([]byte{version}, m.revision, m.keys, m.floor, uint64(m.nextExpiry), m.historyBytes, m.unmarked)
 	for _, list := range [][]uint64{m.marks, m.ends} {
-		b = appendUvarints(binary.AppendUvarint(b, uint64(len(list))), list...)
+		b = codec.AppendUvarints(binary.AppendUvarint(b, uint64(len(list))), list...)
 	}
 	return b
 }
@@ -355,11 +355,4 @@ func decodeMeta(b []byte) (meta, error) {
 	d.Version(version)
 	m := meta{d.Uvarint(), d.Uvarint(), d.Uvarint(), int64(d.UvarintMax(math.MaxInt64)), d.Uvarint(), d.Uvarint(), list(), list()}
 	return m, d.End()
-}
-
-func appendUvarints(b []byte, values ...uint64) []byte {
-	for _, v := range values {
-		b = binary.AppendUvarint(b, v)
-	}
-	return b
 }

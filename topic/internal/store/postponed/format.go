@@ -51,13 +51,13 @@ type command struct {
 }
 
 func (c command) encode() []byte {
-	b := queuestate.AppendUints([]byte{version, byte(c.op)}, uint64(c.partition), c.parks)
+	b := codec.AppendUvarints([]byte{version, byte(c.op)}, uint64(c.partition), c.parks)
 	if c.op == opPut {
-		return queuestate.AppendTasks(queuestate.AppendUints(b, c.shelves[0].ID), c.tasks)
+		return queuestate.AppendTasks(codec.AppendUvarints(b, c.shelves[0].ID), c.tasks)
 	}
-	b = queuestate.AppendUints(b, uint64(len(c.shelves)))
+	b = codec.AppendUvarints(b, uint64(len(c.shelves)))
 	for _, s := range c.shelves {
-		b = s.Cursor.Append(queuestate.AppendUints(b, s.ID))
+		b = s.Cursor.Append(codec.AppendUvarints(b, s.ID))
 	}
 	return b
 }
@@ -95,8 +95,8 @@ type Query struct {
 
 // Encode returns the request.
 func (q Query) Encode() []byte {
-	b := q.Shelf.Cursor.Append(queuestate.AppendUints([]byte{version}, uint64(q.Partition), q.Shelf.ID))
-	return queuestate.AppendUints(b, uint64(q.Now), uint64(q.Tasks), uint64(q.Bytes))
+	b := q.Shelf.Cursor.Append(codec.AppendUvarints([]byte{version}, uint64(q.Partition), q.Shelf.ID))
+	return codec.AppendUvarints(b, uint64(q.Now), uint64(q.Tasks), uint64(q.Bytes))
 }
 
 func decodeQuery(b []byte) (Query, error) {

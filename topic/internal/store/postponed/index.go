@@ -5,6 +5,7 @@ import (
 	"math/bits"
 	"slices"
 
+	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 	"github.com/stelelog/stele/topic/internal/store/pebblestore"
 )
@@ -45,7 +46,7 @@ func trimIndex(b *pebblestore.Batch, c command) {
 	})
 
 	for _, s := range c.shelves {
-		b.Set(indexKey(c.partition, s.ID), queuestate.AppendUints(nil, uint64(s.Cursor.Due)))
+		b.Set(indexKey(c.partition, s.ID), codec.AppendUvarints(nil, uint64(s.Cursor.Due)))
 	}
 }
 

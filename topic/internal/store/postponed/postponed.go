@@ -114,7 +114,7 @@ func (s *store) Apply(e rsm.Entry) ([]byte, error) {
 
 	return pebblestore.Update(s.DB, func(b *pebblestore.Batch) ([]byte, error) {
 		for _, t := range c.tasks {
-			b.Set(taskKey(c.partition, c.shelves[0].ID, t.Slot), append(queuestate.AppendUints(nil, c.parks, uint64(t.Attempts)), t.Body...))
+			b.Set(taskKey(c.partition, c.shelves[0].ID, t.Slot), append(codec.AppendUvarints(nil, c.parks, uint64(t.Attempts)), t.Body...))
 		}
 		if c.op == opPut {
 			addToIndex(b, c.partition, c.shelves[0].ID, c.tasks)
@@ -174,7 +174,7 @@ func (s *store) Query(_ context.Context, request []byte) ([]byte, error) {
 			err = d.End()
 			return err == nil
 		})
-		return queuestate.AppendUints(queuestate.AppendTasks(nil, tasks), uint64(next)), err
+		return codec.AppendUvarints(queuestate.AppendTasks(nil, tasks), uint64(next)), err
 	})
 }
 

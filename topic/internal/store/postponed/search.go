@@ -29,10 +29,10 @@ type Search struct {
 
 // Encode returns the request.
 func (q Search) Encode() []byte {
-	b := q.Shelf.Cursor.Append(queuestate.AppendUints([]byte{searchTag}, uint64(q.Partition), q.Shelf.ID))
-	b = queuestate.AppendUints(b, uint64(len(q.Offsets)))
+	b := q.Shelf.Cursor.Append(codec.AppendUvarints([]byte{searchTag}, uint64(q.Partition), q.Shelf.ID))
+	b = codec.AppendUvarints(b, uint64(len(q.Offsets)))
 	for _, offset := range q.Offsets {
-		b = queuestate.AppendUints(b, uint64(offset))
+		b = codec.AppendUvarints(b, uint64(offset))
 	}
 	return b
 }

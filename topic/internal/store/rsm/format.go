@@ -89,13 +89,6 @@ type chunkKey struct {
 	number uint64
 }
 
-func appendUints(b []byte, values ...uint64) []byte {
-	for _, v := range values {
-		b = binary.AppendUvarint(b, v)
-	}
-	return b
-}
-
 func newDecoder(b []byte) codec.Decoder {
 	d := codec.NewDecoder(b, errMalformed)
 	d.Version(version)
@@ -106,8 +99,8 @@ func readInt(d *codec.Decoder) int64             { return int64(d.UvarintMax(mat
 func readOffset(d *codec.Decoder) storage.Offset { return storage.Offset(readInt(d)) }
 
 func (e envelope) encode() []byte {
-	b := appendUints(append(make([]byte, 0, 32), version, byte(e.kind)), uint64(e.tag), uint64(e.recovery))
-	b = appendUints(binary.LittleEndian.AppendUint64(b, e.session), e.sequence)
+	b := codec.AppendUvarints(append(make([]byte, 0, 32), version, byte(e.kind)), uint64(e.tag), uint64(e.recovery))
+	b = codec.AppendUvarints(binary.LittleEndian.AppendUint64(b, e.session), e.sequence)
 	if e.kind.hasTerm() {
 		b = e.term.append(b)
 	}
@@ -127,7 +120,7 @@ func decodeEnvelope(b []byte) (envelope, error) {
 }
 
 func (t Term) append(b []byte) []byte {
-	return binary.LittleEndian.AppendUint64(appendUints(b, t.token), t.id)
+	return binary.LittleEndian.AppendUint64(codec.AppendUvarints(b, t.token), t.id)
 }
 
 func readTerm(d *codec.Decoder) Term { return Term{d.Uvarint(), d.Fixed64()} }
@@ -148,9 +141,9 @@ func readControl(d *codec.Decoder) control {
 }
 
 func (p *progress) append(b []byte) []byte {
-	b = appendUints(b, uint64(p.next), uint64(p.tag), uint64(p.base), uint64(p.epoch), uint64(p.bytes))
+	b = codec.AppendUvarints(b, uint64(p.next), uint64(p.tag), uint64(p.base), uint64(p.epoch), uint64(p.bytes))
 	for _, e := range [...]extent{p.last, p.previous} {
-		b = appendUints(b, uint64(e.next), uint64(e.first), uint64(e.size))
+		b = codec.AppendUvarints(b, uint64(e.next), uint64(e.first), uint64(e.size))
 	}
 	return p.control.append(b)
 }
@@ -162,7 +155,7 @@ func readProgress(d *codec.Decoder) progress {
 
 func (p *position) encode() []byte {
 	b := append(append(make([]byte, 0, 64), version), p.incarnation[:]...)
-	return p.append(appendUints(b, uint64(p.recovery)))
+	return p.append(codec.AppendUvarints(b, uint64(p.recovery)))
 }
 
 func decodePosition(b []byte) (p position, err error) {
@@ -175,7 +168,7 @@ func decodePosition(b []byte) (p position, err error) {
 
 func (m *marker) encode() []byte {
 	b := binary.LittleEndian.AppendUint64(nil, m.id)
-	return m.append(appendUints(b, uint64(m.first), uint64(m.last), uint64(m.size), uint64(m.checksum)))
+	return m.append(codec.AppendUvarints(b, uint64(m.first), uint64(m.last), uint64(m.size), uint64(m.checksum)))
 }
 
 func decodeMarker(b []byte) (marker, error) {
@@ -185,7 +178,7 @@ func decodeMarker(b []byte) (marker, error) {
 }
 
 func (k chunkKey) encode() []byte {
-	return appendUints(binary.LittleEndian.AppendUint64([]byte{version}, k.id), uint64(k.next), k.number)
+	return codec.AppendUvarints(binary.LittleEndian.AppendUint64([]byte{version}, k.id), uint64(k.next), k.number)
 }
 
 func decodeChunkKey(b []byte) (chunkKey, error) {

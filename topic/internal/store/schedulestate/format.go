@@ -160,15 +160,8 @@ func ReadResult(b []byte) (bool, error) {
 	return ok, d.End()
 }
 
-func appendUints(b []byte, values ...uint64) []byte {
-	for _, v := range values {
-		b = binary.AppendUvarint(b, v)
-	}
-	return b
-}
-
 func appendList[T any](b []byte, all []T, each func(T, []byte) []byte) []byte {
-	b = appendUints(b, uint64(len(all)))
+	b = codec.AppendUvarints(b, uint64(len(all)))
 	for _, v := range all {
 		b = each(v, b)
 	}
@@ -184,7 +177,7 @@ func readList[T any](d *codec.Decoder, each func(*codec.Decoder) T) (all []T) {
 }
 
 func (t Topic) append(b []byte) []byte {
-	return appendUints(append(b, t.Incarnation[:]...), uint64(t.Partitions))
+	return codec.AppendUvarints(append(b, t.Incarnation[:]...), uint64(t.Partitions))
 }
 
 func readTopic(d *codec.Decoder) (t Topic) {
@@ -196,7 +189,7 @@ func readTopic(d *codec.Decoder) (t Topic) {
 }
 
 func (it Item) append(b []byte) []byte {
-	return flat.Append(appendUints(it.Topic.append(codec.AppendBytes(b, it.ID)), it.At, it.Delay), &it.Record)
+	return flat.Append(codec.AppendUvarints(it.Topic.append(codec.AppendBytes(b, it.ID)), it.At, it.Delay), &it.Record)
 }
 
 func readItem(d *codec.Decoder) Item {
@@ -222,7 +215,7 @@ func readItemWithRule(d *codec.Decoder) Item {
 func (it *Item) body() []byte {
 	b := flat.Append(nil, &it.Record)
 	if it.Repeat != "" {
-		b = appendUints(codec.AppendBytes(b, it.Repeat), it.Last)
+		b = codec.AppendUvarints(codec.AppendBytes(b, it.Repeat), it.Last)
 	}
 	return b
 }
@@ -237,7 +230,7 @@ func (it *Item) readBody(d *codec.Decoder) {
 }
 
 func (p Progress) append(b []byte) []byte {
-	return p.Through.Append(appendUints(append(b, p.Incarnation[:]...), uint64(p.Partition)))
+	return p.Through.Append(codec.AppendUvarints(append(b, p.Incarnation[:]...), uint64(p.Partition)))
 }
 
 func readProgress(d *codec.Decoder) (p Progress) {
@@ -259,16 +252,16 @@ func (c command) encode() []byte {
 	b := []byte{version, byte(c.op)}
 	switch c.op {
 	case opAdd:
-		return appendList(appendUints(b, c.now), c.items, Item.append)
+		return appendList(codec.AppendUvarints(b, c.now), c.items, Item.append)
 	case opCancel:
 		return codec.AppendBytes(b, c.id)
 	case opFire:
-		return appendList(appendUints(b, c.now), c.topics, Topic.append)
+		return appendList(codec.AppendUvarints(b, c.now), c.topics, Topic.append)
 	case opFireAll:
-		b = appendList(appendUints(b, c.now), c.topics, Topic.append)
-		return appendList(appendUints(b, c.wall), c.named, func(s slot, b []byte) []byte { return appendUints(b, s.due, s.serial) })
+		b = appendList(codec.AppendUvarints(b, c.now), c.topics, Topic.append)
+		return appendList(codec.AppendUvarints(b, c.wall), c.named, func(s slot, b []byte) []byte { return codec.AppendUvarints(b, s.due, s.serial) })
 	case opPut:
-		return appendList(codec.AppendBool(appendUints(b, c.wall), c.ifAbsent), c.items, Item.appendWithRule)
+		return appendList(codec.AppendBool(codec.AppendUvarints(b, c.wall), c.ifAbsent), c.items, Item.appendWithRule)
 	case opRecur, opRecurInGaps:
 		return appendList(b, c.advances, advance.append)
 	case opInherit:
@@ -331,7 +324,7 @@ type Totals struct {
 }
 
 func (t Totals) append(b []byte) []byte {
-	return appendUints(b, t.Waiting, t.Due, t.Delivered, t.Canceled, t.Discarded)
+	return codec.AppendUvarints(b, t.Waiting, t.Due, t.Delivered, t.Canceled, t.Discarded)
 }
 
 func readTotals(d *codec.Decoder) Totals {

@@ -97,6 +97,6 @@ func (t *tables) gaps(id string) (all []gap) {
 func (s *step) reinsert(due uint64, it *Item, gaps []gap) {
 	s.insert(slot{due, s.nextSerial()}, it)
 	if len(gaps) > 0 {
-		s.writes.Set(gapsKey(it.ID), appendList(nil, gaps, func(g gap, b []byte) []byte { return appendUints(b, g.from, g.to) }))
+		s.writes.Set(gapsKey(it.ID), appendList(nil, gaps, func(g gap, b []byte) []byte { return codec.AppendUvarints(b, g.from, g.to) }))
 	}
 }

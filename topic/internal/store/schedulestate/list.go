@@ -72,12 +72,12 @@ func (t *tables) list(from []byte, lag int64) []byte {
 		return true
 	})
 
-	b := appendUints(codec.AppendBytes(nil, next), uint64(len(timers)))
+	b := codec.AppendUvarints(codec.AppendBytes(nil, next), uint64(len(timers)))
 	for i, tm := range timers {
 		to := t.destination(tm.destination)
 		b = codec.AppendBytes(b, tm.id)
 		b = append(b, to.Incarnation[:]...)
-		b = appendUints(b, slots[i].timeOfDay(lag))
+		b = codec.AppendUvarints(b, slots[i].timeOfDay(lag))
 		b = codec.AppendBytes(b, tm.record)
 	}
 	return b

@@ -176,7 +176,7 @@ func (s *store) proposeAdvances(ctx context.Context, advances []advance) error {
 }
 
 func (a advance) append(b []byte) []byte {
-	return appendUints(b, a.timeOfDay(0), a.serial, a.occurrence, a.next)
+	return codec.AppendUvarints(b, a.timeOfDay(0), a.serial, a.occurrence, a.next)
 }
 
 func readAdvance(d *codec.Decoder) advance {

@@ -120,7 +120,7 @@ func (s *store) Query(_ context.Context, id []byte) ([]byte, error) {
 			return nil
 		}
 		to := t.destination(tm.destination)
-		return append(appendUints(to.Incarnation[:], slotOf(key).timeOfDay(s.time.Lag())), tm.record...)
+		return append(codec.AppendUvarints(to.Incarnation[:], slotOf(key).timeOfDay(s.time.Lag())), tm.record...)
 	})
 }
 

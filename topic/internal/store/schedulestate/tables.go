@@ -26,12 +26,12 @@ type header struct {
 }
 
 func (h header) encode() []byte {
-	b := appendUints(h.Totals.append(nil), h.serial, h.fired, h.floor.due, h.floor.serial)
+	b := codec.AppendUvarints(h.Totals.append(nil), h.serial, h.fired, h.floor.due, h.floor.serial)
 	if h.wallFloor != (slot{}) || h.repeatFloor != (slot{}) {
-		b = appendUints(b, h.wallFloor.due, h.wallFloor.serial)
+		b = codec.AppendUvarints(b, h.wallFloor.due, h.wallFloor.serial)
 	}
 	if h.repeatFloor != (slot{}) {
-		b = appendUints(b, h.repeatFloor.due, h.repeatFloor.serial)
+		b = codec.AppendUvarints(b, h.repeatFloor.due, h.repeatFloor.serial)
 	}
 	return b
 }
@@ -66,9 +66,9 @@ type destination struct {
 }
 
 func (to *destination) encode() []byte {
-	b := appendUints(to.append(nil), to.records)
+	b := codec.AppendUvarints(to.append(nil), to.records)
 	if to.successor != 0 {
-		b = appendUints(b, to.successor)
+		b = codec.AppendUvarints(b, to.successor)
 	}
 	return b
 }
@@ -81,7 +81,7 @@ type timer struct {
 }
 
 func (t timer) encode() []byte {
-	return append(codec.AppendBytes(appendUints(nil, t.destination), t.id), t.record...)
+	return append(codec.AppendBytes(codec.AppendUvarints(nil, t.destination), t.id), t.record...)
 }
 
 // A stream describes the part of the outbox for one partition. It exists if that has records.
@@ -90,7 +90,7 @@ type stream struct {
 	floor   copystate.Mark // stream position of the first record
 }
 
-func (s stream) encode() []byte { return s.floor.Append(appendUints(nil, s.records)) }
+func (s stream) encode() []byte { return s.floor.Append(codec.AppendUvarints(nil, s.records)) }
 
 // tables reads the database. A missing row is zero, and a malformed one sets err.
 type tables struct {
