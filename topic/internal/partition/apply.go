@@ -47,9 +47,12 @@ func (p *Partition) Apply(entries []raftlog.Entry, results []raftlog.Result) err
 	a := &p.applied
 	a.Lock()
 	defer a.Unlock()
+
+	// Applied cannot return an error, so its failure stops the group here.
 	if a.err != nil {
 		return a.err
 	}
+
 	for i := range entries {
 		e := &entries[i]
 		if a.state == nil && (e.Kind != storage.EntryNormal || len(e.Data) == 0) {
@@ -62,11 +65,14 @@ func (p *Partition) Apply(entries []raftlog.Entry, results []raftlog.Result) err
 				return err
 			}
 		}
+
+		// A newer release would apply this entry. Refusing it would make the replicas diverge.
 		if err := batch.CheckKnown(e.Data); err != nil && e.Kind == storage.EntryNormal {
 			return fmt.Errorf("topic: entry %d of %s/%d: %w", e.Index, p.cfg.Topic, p.cfg.Partition, err)
 		}
 		results[i] = result(a.apply(e.Term, e.Index, e.Kind, e.Data))
 	}
+
 	if a.state != nil {
 		p.batches.latest.Store(a.state.producers.now)
 	}
@@ -98,6 +104,7 @@ func (a *applier) apply(term storage.Term, index storage.Index, kind storage.Ent
 	if kind == storage.EntryNormal {
 		a.since += len(data)
 	}
+
 	if d.start.Index > a.start.Index {
 		a.start = d.start
 	}
@@ -127,16 +134,21 @@ func (p *Partition) Applied(storage.Index) {
 		a.err = p.group.Log().WriteAux(a.snapshotIndex, a.snapshot)
 		a.snapshot = nil
 	}
+
 	if a.state == nil {
 		p.Wake()
 		return
 	}
+
 	p.publishMessageIDs()
 	p.mu.Lock()
 	p.publishTimeline(a.state.timeline)
 	p.mu.hw = a.state.next
 	p.mu.changed.Broadcast()
 	p.mu.Unlock()
+
+	// The trim comes last: without the snapshot the state could not be rebuilt, and readers
+	// must know the output of a compaction pass before its input is gone.
 	if a.err == nil && a.start.Index != 0 {
 		a.err = p.begin(a.start)
 		a.start = storage.LogStart{}
@@ -219,10 +231,12 @@ func (p *Partition) loadSnapshot(at storage.LogPosition) (int, error) {
 	if at.AuxIndex == 0 {
 		return 0, nil
 	}
+
 	data, err := p.group.Log().ReadAux(at.AuxIndex)
 	if err != nil {
 		return 0, fmt.Errorf("topic: producer state at entry %d: %w", at.AuxIndex, err)
 	}
+
 	state, err := ReadSnapshot(data, p.cfg.Incarnation)
 	if err == nil && state.index != at.AuxIndex {
 		err = fmt.Errorf("%w: snapshot has index %d", errCorruptSnapshot, state.index)
@@ -230,6 +244,7 @@ func (p *Partition) loadSnapshot(at storage.LogPosition) (int, error) {
 	if err != nil {
 		return 0, fmt.Errorf("topic: producer state at entry %d: %w", at.AuxIndex, err)
 	}
+
 	p.applied.state = state
 	return len(data), nil
 }
@@ -255,6 +270,8 @@ func (p *Partition) Features() (ids []ext.ID, err error) {
 	a := &p.applied
 	a.Lock()
 	defer a.Unlock()
+
+	// A partition's first command writes a snapshot, so the snapshot's format shows whether there is state to load.
 	if log := p.group.Log(); a.state == nil && !a.plain && log.Position().AuxIndex != 0 {
 		data, err := log.ReadAux(log.Position().AuxIndex)
 		if err != nil {
@@ -266,6 +283,7 @@ func (p *Partition) Features() (ids []ext.ID, err error) {
 			}
 		}
 	}
+
 	if a.state != nil {
 		for id, m := range a.state.machines {
 			if m != nil {
@@ -286,6 +304,7 @@ func RebuildSnapshot(log *storage.Log, at storage.LogPosition, incarnation stora
 	if err != nil {
 		return nil, err
 	}
+
 	for i := max(state.index, at.StartIndex) + 1; i <= at.AuxIndex; {
 		entries, err := log.Entries(i, at.AuxIndex+1, replayBytes)
 		if err != nil {
@@ -309,16 +328,19 @@ func olderState(log *storage.Log, at storage.LogPosition, incarnation storage.In
 	}
 	for _, i := range slices.Backward(all) {
 		if i >= at.AuxIndex || i < at.StartIndex {
-			continue
+			continue // not older, or the entries that follow it are trimmed
 		}
+
 		data, err := log.ReadAux(i)
 		if err != nil {
-			continue
+			continue // an older one may be intact
 		}
 		if state, err := ReadSnapshot(data, incarnation); err == nil && state.index == i {
 			return state, nil
 		}
 	}
+
+	// The empty state will do only if the log has every entry.
 	if at.StartIndex > FirstIndex {
 		return nil, fmt.Errorf("topic: the log is trimmed up to entry %d and has no older snapshot", at.StartIndex)
 	}

@@ -104,6 +104,8 @@ func (b *batcher) append(producer record.ProducerBatch, records []record.Record,
 	if err != nil {
 		return err
 	}
+
+	// Duplicates are recognized by whole batches, so an idempotent producer's records share no entry.
 	if producer.ID != 0 {
 		now := b.clock.Now()
 		builder := b.builders.Get(now)
@@ -114,11 +116,13 @@ func (b *batcher) append(producer record.ProducerBatch, records []record.Record,
 		b.builders.Put(builder)
 		return b.enqueue(data, size, Waiter{count: len(records), Done: done})
 	}
+
 	b.mu.Lock()
 	if err := b.reserveLocked(size); err != nil {
 		b.mu.Unlock()
 		return err
 	}
+
 	b.makeRoomLocked(size)
 	first := b.mu.open.Count()
 	for i := range records {
@@ -133,18 +137,22 @@ func (b *batcher) append(producer record.ProducerBatch, records []record.Record,
 func (b *batcher) appendBatch(batch batch.Batch, records *batch.Records, call Waiter) error {
 	size := len(batch.Bytes())
 	call.count = int(batch.Count())
+
+	// Merging keeps only the records: it would lose the producer, the clauses and the call of Synced.
 	if call.Synced != nil || batch.Producer().ID != 0 || batch.HasClauses() || batch.RecordsSize() > maxMerged {
 		if now := b.clock.Now().UnixMilli(); batch.Stamp() != now {
 			batch.SetStamp(now)
 		}
 		return b.enqueue(batch.Bytes(), size, call)
 	}
+
 	size = batch.RecordsSize() + call.count*wire.RecordOverhead
 	b.mu.Lock()
 	if err := b.reserveLocked(size); err != nil {
 		b.mu.Unlock()
 		return err
 	}
+
 	b.makeRoomLocked(size)
 	call.first = b.mu.open.Count()
 	for records.Reset(batch); records.Next(); {
@@ -230,6 +238,7 @@ func (b *batcher) enqueue(data []byte, size int, call Waiter) error {
 		b.mu.Unlock()
 		return err
 	}
+
 	if b.mu.open != nil {
 		b.closeOpenLocked()
 	}
@@ -371,6 +380,7 @@ func (b *batcher) close() {
 		b.releaseLocked(e)
 	}
 	b.mu.Unlock()
+
 	for _, e := range queue {
 		e.end(Ack{Err: record.ErrPartitionClosed})
 	}

@@ -24,9 +24,12 @@ func (s *State) applyCompaction(b batch.Batch) Decision {
 	if op == compact.OpDrop {
 		return s.dropCompaction(c.Revision)
 	}
+
+	// A hold may have been placed since the pass began, on records that the pass has dropped.
 	if op == compact.OpFinish && s.HoldOffset() < s.Compaction().Pending.Clean {
 		return Decision{Verdict: storage.VerdictControl, Base: s.next, Err: compact.ErrStale}
 	}
+
 	d := s.applyCommand(b)
 	if op == compact.OpBegin {
 		d.Verdict = storage.VerdictBoundary

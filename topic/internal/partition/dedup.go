@@ -76,9 +76,11 @@ func (p *Producers) Check(b record.ProducerBatch, count uint32) (base storage.Of
 	if b.ID == 0 {
 		return 0, false, nil
 	}
+
 	known := p.byID[b.ID]
 	switch {
 	case known == nil:
+		// It may have been evicted, so the batch could be a duplicate that can no longer be recognized.
 		if b.ID <= p.forgottenID && b.Epoch <= p.forgottenEpoch {
 			return 0, false, record.ErrUnknownProducer
 		}
@@ -90,6 +92,8 @@ func (p *Producers) Check(b record.ProducerBatch, count uint32) (base storage.Of
 	case b.First == known.next:
 		return 0, false, nil
 	}
+
+	// The batch is out of sequence, which is valid only for a retry.
 	if base, ok := known.find(b.First, count); ok {
 		return base, true, nil
 	}
@@ -109,6 +113,7 @@ func (p *Producers) Appended(b record.ProducerBatch, count uint32, base storage.
 	if b.ID == 0 {
 		return
 	}
+
 	known := p.byID[b.ID]
 	if known == nil {
 		if len(p.byID) >= MaxProducers {
@@ -119,6 +124,7 @@ func (p *Producers) Appended(b record.ProducerBatch, count uint32, base storage.
 	} else {
 		p.unlink(known)
 	}
+
 	if known.epoch != b.Epoch {
 		known.epoch = b.Epoch
 		known.n = 0

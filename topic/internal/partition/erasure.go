@@ -23,6 +23,7 @@ func (p *Partition) PayloadAge() (time.Duration, error) {
 	if s.segment != at.SegIndex {
 		*s = payloadSearch{segment: at.SegIndex, next: at.SegIndex}
 	}
+
 	for at.Exists && !s.found && s.next <= at.LastIndex {
 		entries, err := log.Entries(s.next, at.LastIndex+1, 4<<10)
 		if err != nil {
@@ -31,12 +32,14 @@ func (p *Partition) PayloadAge() (time.Duration, error) {
 		s.next += storage.Index(len(entries))
 		for _, e := range entries {
 			b, _, err := batch.Read(e.Data)
-			if err == nil && e.Kind == storage.EntryNormal && (b.Count() > 0 || b.Feature() != 0) && !s.found {
+			holdsData := err == nil && e.Kind == storage.EntryNormal && (b.Count() > 0 || b.Feature() != 0)
+			if holdsData && !s.found {
 				s.found = true
 				s.stamp = b.Stamp()
 			}
 		}
 	}
+
 	if !s.found {
 		return 0, nil
 	}

@@ -81,9 +81,12 @@ func (p *Partition) RewindDue(provisional bool) ([]byte, error) {
 	if latest == 0 {
 		latest = p.expiry.lastStamp
 	}
+
+	// Clocks may differ by MaxOffset, so a smaller lead needs no correction.
 	if now <= 0 || latest <= now+clustertime.MaxOffset.Milliseconds() {
 		return nil, nil
 	}
+
 	t, err := p.timeline()
 	if err != nil {
 		return nil, err
@@ -91,6 +94,7 @@ func (p *Partition) RewindDue(provisional bool) ([]byte, error) {
 	if len(t.corrections) >= maxCorrections {
 		return nil, fmt.Errorf("the append time is in the future and has already been corrected %d times", maxCorrections)
 	}
+
 	return batch.NewRewind(p.cfg.Incarnation, provisional, time.UnixMilli(now)), nil
 }
 
@@ -100,22 +104,35 @@ func (p *Partition) RewindDue(provisional bool) ([]byte, error) {
 func (p *Partition) ExpireDue(age time.Duration, limit storage.Offset) (entry []byte, err error) {
 	e := &p.expiry
 	mono := clock.System().Now()
+
+	// Each expiry costs a log entry, so the longer the age, the more records expire together.
 	if mono.Sub(e.expired) < min(age/10, retention.Interval) {
 		return nil, nil
 	}
-	var start storage.Offset
+
+	// Nothing expires that a queue, child topic or backup still needs.
 	served := p.KnownStart()
 	held := p.KnownHold().Offset
 	held = min(held, limit)
+
+	var unexpired storage.Offset
 	if age > 0 && held > served {
-		start, err = p.firstUnexpired(p.Cutoff(age+clustertime.Tolerance), p.cfg.Clock.Now().UnixMilli(), held)
+		unexpired, err = p.firstUnexpired(p.Cutoff(age+clustertime.Tolerance), p.cfg.Clock.Now().UnixMilli(), held)
 	}
-	start = max(min(max(start, p.finished()), held), served)
+
+	// A record goes if it is too old or the queues are done with it. A hold
+	// overrides both, but cannot bring back what has already expired.
+	wanted := max(unexpired, p.finished())
+	allowed := min(wanted, held)
+	start := max(allowed, served)
+
+	// Only closed segments are removed, so expired records in the active one need a roll to leave the disk.
 	active := p.group.Log().Position()
 	roll := active.Exists && start > active.SegOffset && mono.Sub(e.rolled) >= rollEvery
 	if start == served && !roll {
 		return nil, err
 	}
+
 	e.expired = mono
 	if roll {
 		e.rolled = mono
@@ -141,10 +158,14 @@ func (p *Partition) firstUnexpired(cutoff, now int64, limit storage.Offset) (sto
 	if end = min(end, limit); err != nil || start >= end {
 		return 0, err
 	}
+
 	t, err := p.timeline()
 	if err != nil {
 		return 0, err
 	}
+
+	// If the first record is too young, so are the others, and no search is needed. The exception is a
+	// record with a future append time, which counts as appended at its correction.
 	first, err := p.FirstStamp(start)
 	trusted := func(c correction) bool { return c.to < cutoff && now < c.from }
 	if err == nil && first >= cutoff && !slices.ContainsFunc(t.corrections, trusted) {
@@ -171,6 +192,7 @@ func (p *Partition) searchFront(stamp int64, start, end storage.Offset) (storage
 		older, _, err := p.searchCompacted(stamp, start, end)
 		return older, err
 	}
+
 	segments, err := p.group.Log().Segments()
 	if err != nil {
 		return start, err
@@ -187,6 +209,7 @@ func (p *Partition) searchFront(stamp int64, start, end storage.Offset) (storage
 			end = s.Offset
 		}
 	}
+
 	at, err := p.offsetSince(stamp, start, end)
 	return max(at, start), err
 }
@@ -200,12 +223,14 @@ func (p *Partition) TrimDue() []byte {
 	if entry := p.forgetDue(); entry != nil {
 		return entry
 	}
+
 	log := p.group.Log()
 	segments, err := log.Segments()
 	n := len(segments)
 	if err != nil || n == 0 || log.NextOffset() != 0 {
-		return nil
+		return nil // a log with records is left to retention
 	}
+
 	if n > 2 {
 		if start, err := log.SegmentStart(segments[n-2]); err == nil {
 			return batch.NewLogStart(p.cfg.Incarnation, start, p.cfg.Clock.Now())

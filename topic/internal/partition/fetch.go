@@ -32,6 +32,7 @@ func (p *Partition) Fetch(req FetchRequest, buf []byte) (Fetched, error) {
 	if err != nil {
 		return Fetched{Buf: buf}, err
 	}
+
 	f := Fetched{Buf: buf, Start: start, HighWatermark: hw, Next: req.From}
 	switch {
 	case req.Seen > hw:
@@ -41,6 +42,7 @@ func (p *Partition) Fetch(req FetchRequest, buf []byte) (Fetched, error) {
 	case req.From == hw:
 		return f, nil
 	}
+
 	err = p.read(&f, req.MaxBytes)
 	if err != nil {
 		return f, p.fetchError(err, req.From, hw)
@@ -57,6 +59,7 @@ func (p *Partition) read(f *Fetched, maxBytes int) error {
 			return err
 		}
 	}
+
 	err := p.readCompacted(f, maxBytes)
 	if start := p.KnownStart(); from < start { // compaction may have dropped the expired records
 		f.Data = nil
@@ -104,6 +107,7 @@ func (f *Fetched) compact(frames []storage.FrameView) {
 			}
 			continue
 		}
+
 		size := copy(f.Buf[n:], frame.Payload)
 		batch.Of(f.Buf[n : n+size]).SetBaseOffset(frame.BaseOffset)
 		n += size

@@ -52,6 +52,8 @@ func (s *State) Holds() *hold.State { return s.Machine(ext.Holds).(*hold.State) 
 func (s *State) afterHolds(d *Decision) {
 	if i, ok := d.value.(hold.Import); ok {
 		d.value = nil
+
+		// A repeated import must not overwrite what the feature has done since.
 		if s.machines[i.Feature] == nil {
 			var m ext.Machine
 			if m, d.Err = machine.Decoder(i.Feature)(i.State); d.Err == nil {
@@ -59,6 +61,7 @@ func (s *State) afterHolds(d *Decision) {
 			}
 		}
 	}
+
 	if s.Holds().IsEmpty() {
 		s.machines[ext.Holds] = nil
 		d.snapshot = d.snapshot || s.machines.count() == 0
@@ -129,9 +132,13 @@ func (p *Partition) Resume(m ext.Mark) (storage.Offset, error) {
 	if err != nil {
 		return 0, err
 	}
+
 	if start := p.group.Log().Start(); ext.EpochOf(start.Term) <= m.Epoch {
 		return p.searchEpoch(m.Epoch, start.Offset, min(m.Offset, end))
 	}
+
+	// The end of the epoch has been trimmed. Unless it was stored, an offset below
+	// the start makes the reader fail rather than skip records.
 	boundary := max(first-1, 0)
 	err = p.ViewState(func(s *State) {
 		if stored, ok := s.Holds().Boundary(m.Epoch); ok {

@@ -203,12 +203,14 @@ func (p *Partition) appendRun(ctx context.Context, entries []batch.Batch) error 
 			switch err := p.batches.enqueue(e.Bytes(), len(e.Bytes()), call); {
 			case err == nil:
 				entries = entries[1:]
-				pending = pending + 1
+				pending++
 				continue
 			case pending == 0 || !errors.Is(err, record.ErrOverloaded):
 				return err
 			}
 		}
+
+		// Everything is proposed, or the partition is overloaded until one of these entries completes.
 		if err := Await(ctx, results); err != nil {
 			return err
 		}

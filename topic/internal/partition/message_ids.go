@@ -10,7 +10,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/machine/messageid"
 )
 
-// This file connects package dedup to the state and to the leader's appends.
+// This file connects package messageid to the state and to the leader's appends.
 
 // readMessageIDs returns the deduplication parameters and ID digests of a batch with message IDs.
 func readMessageIDs(b batch.Batch, records *batch.Records) (messageid.Terms, []messageid.Digest, error) {
@@ -18,6 +18,7 @@ func readMessageIDs(b batch.Batch, records *batch.Records) (messageid.Terms, []m
 	if err != nil || b.Producer().ID != 0 {
 		return terms, nil, batch.Corrupt("invalid deduplication parameters")
 	}
+
 	ids := make([]messageid.Digest, 0, min(b.Count(), 1<<16))
 	for records.Reset(b); records.Next(); {
 		h := records.Record().Headers
@@ -26,6 +27,7 @@ func readMessageIDs(b batch.Batch, records *batch.Records) (messageid.Terms, []m
 		}
 		ids = append(ids, messageid.DigestOf(h[len(h)-1].Value))
 	}
+
 	if len(ids) != int(b.Count()) {
 		return terms, nil, batch.Corrupt("no message ID in record %d", len(ids))
 	}
@@ -44,6 +46,7 @@ func (s *State) admitMessageIDs(b batch.Batch) error {
 	if b.Clause(batch.ClauseMessageIDs) == nil {
 		return nil
 	}
+
 	if s.builders == nil {
 		s.builders = new(batch.Builders)
 	}
@@ -53,6 +56,7 @@ func (s *State) admitMessageIDs(b batch.Batch) error {
 	if err != nil {
 		return err
 	}
+
 	s.machines[ext.MessageIDs] = s.Machine(ext.MessageIDs)
 	if results := s.messageIDs().Admit(terms, ids, b.Stamp(), s.next); results != nil {
 		return results
@@ -125,9 +129,12 @@ func (p *Partition) appendWithIDs(b batch.Batch, done func(Ack)) error {
 	if err != nil {
 		return err
 	}
+
+	// Such a batch is appended without a check for duplicates.
 	if terms.Mode == messageid.Restore {
 		return batch.Corrupt("a producer sent a batch that is marked as restored from a backup")
 	}
+
 	_, limit := p.MessageIDs()
 	terms.Limit = uint32(limit)
 	terms.Now = p.expiryTime(terms.Window)
@@ -185,6 +192,7 @@ func (a *idAppend) settle(refusal messageid.Results) bool {
 			}
 		}
 	}
+
 	builders := a.p.cfg.Builders
 	builder := builders.Get(a.p.cfg.Clock.Now())
 	records := builders.GetRecords()
@@ -198,6 +206,7 @@ func (a *idAppend) settle(refusal messageid.Results) bool {
 	if builder.Count() == 0 {
 		return false
 	}
+
 	data := builder.Build(batch.Info{Incarnation: a.batch.Incarnation(), Codec: a.batch.Codec()})
 	a.batch = batch.Of(data).WithClause(batch.ClauseMessageIDs, make([]byte, messageid.TermsSize))
 	return true

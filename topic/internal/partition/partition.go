@@ -190,11 +190,13 @@ func (p *Partition) AppendEncoded(data []byte, call Waiter) error {
 	case encoded.Incarnation() != p.cfg.Incarnation:
 		return record.ErrTopicIncarnationMismatch
 	}
+
 	records := p.cfg.Builders.GetRecords()
 	defer p.cfg.Builders.PutRecords(records)
 	if err := records.CheckProposal(encoded); err != nil {
 		return err
 	}
+
 	if encoded.Clause(batch.ClauseMessageIDs) != nil {
 		return p.appendWithIDs(encoded, call.Done)
 	}

@@ -102,6 +102,7 @@ func (l *PassLog) discountCommands(f *compact.Facts) error {
 	if n := len(f.Current.Extents); n > 0 {
 		first = f.Current.Extents[n-1].Entry + 1
 	}
+
 	counted := map[storage.Index]commandSize{}
 	for i := range f.Segments {
 		from := max(f.Segments[i].First, first)
@@ -109,6 +110,7 @@ func (l *PassLog) discountCommands(f *compact.Facts) error {
 		if i+1 < len(f.Segments) {
 			to = f.Segments[i+1].First
 		}
+
 		size := l.commands[from]
 		bytes, err := l.p.CommandBytes(max(size.next, from), to)
 		if err != nil {
@@ -117,6 +119,7 @@ func (l *PassLog) discountCommands(f *compact.Facts) error {
 		counted[from] = commandSize{to, size.bytes + bytes}
 		f.Segments[i].Bytes = max(f.Segments[i].Bytes-counted[from].bytes, 0)
 	}
+
 	l.commands = counted
 	return nil
 }
@@ -129,6 +132,7 @@ func (l *PassLog) addTimes(f *compact.Facts) (err error) {
 		f.Young = f.End - f.Start
 		return nil
 	}
+
 	o := &l.oldest
 	if f.Current.Begin == 0 {
 		if o.stamp == 0 || o.offset != f.Start {
@@ -137,10 +141,13 @@ func (l *PassLog) addTimes(f *compact.Facts) (err error) {
 		}
 		f.Oldest = o.stamp
 	}
+
 	y := &l.young
 	if err == nil && f.MinLag > 0 {
 		age := time.Duration(f.Now-y.at) * time.Millisecond
-		if y.lag != f.MinLag || (y.offset < end && (y.offset < f.Wanted || age.Abs() >= min(f.MinLag/10, time.Minute))) {
+		// The offset moves only while there are young records.
+		outdated := y.offset < end && (y.offset < f.Wanted || age.Abs() >= min(f.MinLag/10, time.Minute))
+		if y.lag != f.MinLag || outdated {
 			y.lag = f.MinLag
 			y.at = f.Now
 			y.offset, err = l.p.FirstYoung(f.MinLag, end)
@@ -161,6 +168,7 @@ func (l *PassLog) walk(ctx context.Context, r compact.Range, visit func(batch.Ba
 		if err := l.p.ReadGeneration(r.In, &f, passReadBytes); err != nil {
 			return err
 		}
+
 		for rest := f.Data; len(rest) > 0; {
 			var b batch.Batch
 			if b, rest = batch.Split(rest); b.BaseOffset() >= r.To {
@@ -214,6 +222,7 @@ func (l *PassLog) Filter(
 		if it.Err() != nil || builder.Count() == 0 {
 			return true, it.Err()
 		}
+
 		builder.SetStamp(b.Stamp())
 		out := batch.Of(builder.Build(batch.Info{Incarnation: b.Incarnation(), Codec: b.Codec()})).WithClause(batch.ClauseCompacted, origin)
 		out.SetBaseOffset(base)

@@ -159,6 +159,7 @@ func decodeProducer(c *codec.Decoder, now int64, next storage.Offset) *producerS
 		c.Fail(errCorruptSnapshot)
 		return x
 	}
+
 	var known uint64
 	for i := range x.n {
 		b := &x.batches[i]
@@ -169,6 +170,8 @@ func decodeProducer(c *codec.Decoder, now int64, next storage.Offset) *producerS
 			c.Fail(errCorruptSnapshot)
 		}
 	}
+
+	// The remembered batches end at x.next, so they cannot hold more records than that.
 	if known > uint64(x.next) {
 		c.Fail(errCorruptSnapshot)
 	}
@@ -218,6 +221,7 @@ func readMachines(data []byte) (ms machines, rest []byte, err error) {
 	if len(data) == 0 || data[0] != snapshotMachines {
 		return ms, data, nil
 	}
+
 	d := codec.NewDecoder(data[1:], errCorruptSnapshot)
 	var last ext.ID
 	for range d.UvarintMax(uint64(ext.MaxID)) {
@@ -231,6 +235,7 @@ func readMachines(data []byte) (ms machines, rest []byte, err error) {
 		}
 		last = id
 	}
+
 	if last == 0 {
 		d.Failf("no features")
 	}
@@ -267,6 +272,7 @@ func decodeTimeline(c *codec.Decoder, next storage.Offset) timeline {
 		}
 		t.corrections = append(t.corrections, x)
 	}
+
 	if t.isZero() || t.lastRun() > next {
 		c.Fail(errCorruptSnapshot)
 	}

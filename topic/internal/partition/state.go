@@ -101,6 +101,7 @@ func (s *State) applyData(b batch.Batch) Decision {
 	case err != nil:
 		return s.refuse(err)
 	case duplicate:
+		// The original may have been refused for its condition. Its retry must not succeed.
 		if err := b.Conflict(base); err != nil {
 			return s.refuse(err)
 		}
@@ -110,6 +111,9 @@ func (s *State) applyData(b batch.Batch) Decision {
 	}
 
 	d := Decision{Verdict: storage.VerdictData, Base: s.next, Count: b.Count()}
+
+	// A batch that is refused below still uses up its sequence numbers, so
+	// that the producer's next batch is in order.
 	s.producers.Appended(b.Producer(), b.Count(), s.next)
 	if err := b.Conflict(s.next); err != nil {
 		return s.refuse(err)
@@ -134,12 +138,17 @@ func (s *State) applyStart(start storage.LogStart) Decision {
 	if start.Index >= s.index || start.Offset > s.next {
 		return s.refuse(batch.Corrupt("log start is not before entry %d and offset %d", s.index, s.next))
 	}
+
+	// A soft-deleted topic keeps its records, in case it is undeleted.
 	if err := s.closing.refuses(); err != nil && !s.closing.sealed {
 		return s.refuse(err)
 	}
+
+	// The first segments may hold the only copy of the records that a pass kept.
 	if s.machines[ext.Compaction] != nil {
 		return s.refuse(batch.Corrupt("a compacted partition does not accept an entry that moves its log start"))
 	}
+
 	if !s.timeline.isZero() { // without expiry state, the snapshot keeps its older format
 		s.timeline.advance(start.Offset)
 	}
@@ -162,11 +171,16 @@ func (s *State) applyExpire(b batch.Batch) Decision {
 	if start > uint64(s.next) {
 		return s.refuse(batch.Corrupt("expiry offset %d is beyond the end %d", start, s.next))
 	}
+
+	// A soft-deleted topic keeps its records, in case it is undeleted.
 	if err := s.closing.refuses(); err != nil && !s.closing.sealed {
 		return s.refuse(err)
 	}
+
 	// Only the first expiry writes a snapshot; see readTimeline.
 	d := Decision{Verdict: storage.VerdictControl, Base: s.next, snapshot: s.timeline.start == 0}
+
+	// The leader may have proposed this before a hold was applied.
 	s.timeline.advance(min(storage.Offset(start), s.HoldOffset()))
 	if b.Flag() {
 		d.Verdict = storage.VerdictBoundary
@@ -181,6 +195,9 @@ func (s *State) applyRewind(b batch.Batch) Decision {
 	if m := s.messageIDs(); m != nil {
 		m.Rewind(s.producers.now)
 	}
+
+	// Only records that are served and not yet corrected need a correction. Clip
+	// makes append copy the slice, which readers share.
 	if t := &s.timeline; s.producers.now < from && s.next > t.lastRun() {
 		c := correction{end: s.next, from: from, to: s.producers.now, provisional: b.Flag()}
 		t.corrections = append(slices.Clip(t.corrections), c)
@@ -206,6 +223,7 @@ func (s *State) applyCommand(b batch.Batch) Decision {
 	if d.Err != nil {
 		return d
 	}
+
 	id := b.Feature()
 	d.snapshot = s.machines.count() == 0
 	s.machines[id] = s.Machine(id)
@@ -217,6 +235,7 @@ func (s *State) applyCommand(b batch.Batch) Decision {
 		Groups: s.machines[ext.Groups],
 	}
 	d.value, d.Err = s.machines[id].Apply(e, b.Command())
+
 	if id == ext.Holds {
 		s.afterHolds(&d)
 	}
@@ -232,10 +251,12 @@ func (s *State) admitRelayed(b batch.Batch, d *Decision) error {
 	if span := b.Clause(batch.ClauseFanout); span != nil {
 		return s.Machine(ext.Fanout).(ext.Admitter).Admit(span) // the initial state admits nothing
 	}
+
 	span := b.Clause(batch.ClauseRelay)
 	if span == nil {
 		return nil
 	}
+
 	m := s.Machine(ext.Relay)
 	if err := m.(ext.Admitter).Admit(span); err != nil {
 		return err

@@ -56,11 +56,14 @@ type runSearch func(stamp int64, start, end storage.Offset) (storage.Offset, err
 // append times were set back in that range. An untrusted correction does not change append times;
 // it only separates two sorted ranges.
 func (t timeline) search(stamp int64, start, end storage.Offset, trusted func(correction) bool, in runSearch) (storage.Offset, error) {
+	// The records before such a correction are older than stamp, whatever their append times say.
 	for _, c := range t.corrections {
 		if c.to < stamp && trusted(c) {
 			start = max(start, min(c.end, end))
 		}
 	}
+
+	// The rest is sorted between corrections, so each run is searched in turn.
 	for _, c := range t.corrections {
 		if c.end <= start || c.end >= end {
 			continue
@@ -102,6 +105,7 @@ func readTimeline(log *storage.Log, incarnation storage.Incarnation) (timeline, 
 	if at.AuxIndex == 0 {
 		return timeline{}, nil
 	}
+
 	data, err := log.ReadAux(at.AuxIndex)
 	if err != nil {
 		return timeline{}, err
@@ -110,6 +114,7 @@ func readTimeline(log *storage.Log, incarnation storage.Incarnation) (timeline, 
 	if err != nil {
 		return timeline{}, err
 	}
+
 	for state.timeline.start > 0 && state.index < at.LastIndex {
 		entries, err := log.Entries(state.index+1, at.LastIndex+1, replayBytes)
 		if err != nil {
@@ -170,6 +175,7 @@ func (p *Partition) StampAt(at storage.Offset) (stamp int64, next storage.Offset
 		}
 		return b.Stamp(), b.End(), nil
 	}
+
 	read, err := p.group.Log().ReadAt(at, 1, nil)
 	if err != nil {
 		return 0, 0, err
@@ -214,6 +220,7 @@ func (p *Partition) offsetSince(stamp int64, start, end storage.Offset) (storage
 		_, found, err := p.searchCompacted(stamp, start, end)
 		return found, err
 	}
+
 	var buf []byte
 	for start < end {
 		middle := start + (end-start)/2
@@ -226,6 +233,7 @@ func (p *Partition) offsetSince(stamp int64, start, end storage.Offset) (storage
 		if frame == nil {
 			return 0, p.fetchError(fmt.Errorf("no records at offset %d, below the high watermark", middle), middle, end)
 		}
+
 		if batch.Of(frame.Payload).Stamp() < stamp {
 			start = frame.BaseOffset + storage.Offset(frame.Count)
 		} else {

@@ -115,6 +115,8 @@ func chooseGarbage(f sweepFacts) (all []Garbage) {
 			continue
 		}
 		addDead(inc, true)
+
+		// A held replica has entries that its group lacks, and is left to an operator.
 		if f.lives(inc) && f.removed(st.Group, st.Replica) && !held[st.Replica] {
 			partition, _ := st.Partition()
 			end := wire.CopyEnd{Last: st.Log.LastIndex, Term: st.Log.LastTerm, Commit: max(st.Hard.Commit, st.Log.LastIndex)}
@@ -336,6 +338,7 @@ func (c *Collector) candidates() ([]Garbage, map[storage.Incarnation]time.Time, 
 
 // reclaim has a majority of the metadata voters confirm that data is garbage, and then destroys it.
 func (c *Collector) reclaim(ctx context.Context, what Garbage) error {
+	// The metadata cannot show whether this copy has committed entries that its group has lost.
 	if what.Replica != 0 && what.Group != storage.MetadataGroup {
 		longer, err := c.Owner.HasLeft(ctx, what)
 		if longer {
@@ -397,6 +400,7 @@ func (c *Collector) detachedOf(i storage.Incarnation) (ids []storage.ReplicaID) 
 // note reports why data is kept, once per reason.
 func (c *Collector) note(what Garbage, err error) {
 	c.Owner.Kept(what, err)
+
 	var reason metastore.ConfirmReason
 	key := err.Error()
 	var refused *metastore.ConfirmError
@@ -408,6 +412,7 @@ func (c *Collector) note(what Garbage, err error) {
 	if errors.As(err, &version) {
 		key = "version"
 	}
+
 	retry := c.retries.of(what)
 	if retry.reported == key {
 		return

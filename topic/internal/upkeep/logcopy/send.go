@@ -69,11 +69,13 @@ func cutOf(ctx context.Context, r *local.Replica, q wire.FillRequest) (wire.Fill
 		return wire.FillCut{}, raftlog.Retry(fmt.Errorf("topic: log copy for %v: it is not in the configuration as of entry %d",
 			q.Replica, st.Log.LastIndex))
 	}
+
 	first := max(q.Next, start.Index+1)
 	if first > st.Log.LastIndex+1 {
 		return wire.FillCut{}, raftlog.Retry(fmt.Errorf("topic: log copy for %v: it has entries up to %d, but the local log ends at %d",
 			q.Replica, first-1, st.Log.LastIndex))
 	}
+
 	return wire.FillCut{
 		Replica: r.ID,
 		Term:    st.Hard.Term,
@@ -98,6 +100,7 @@ func (svc *Service) sendFrames(r *local.Replica, cut *wire.FillCut, w io.Writer)
 		if err != nil {
 			return raftlog.Retry(fmt.Errorf("topic: entry %d of %v: %w", at, r.Address, err))
 		}
+
 		if err := wire.WriteFill(w, wire.FillFrames, frames); err != nil {
 			return err
 		}

@@ -199,18 +199,22 @@ func (mv *Mover) refresh(r *local.Replica) bool {
 // noteDead updates how long each node has continuously been seen dead.
 func (mv *Mover) noteDead() {
 	now := mv.Env.Clock.Now()
+
+	// A paused process may have missed a node's return.
 	if now.Sub(mv.looked) > pausedAfter {
 		mv.dead = nil
 	}
 	mv.looked = now
+
 	dead := map[storage.NodeID]time.Time{}
 	for _, m := range mv.Env.Meta.Members() {
 		if !m.Liveness.Down() {
 			continue
 		}
+
 		since := now
 		if !m.Liveness.Dead {
-			since = now.Add(deadAfter)
+			since = now.Add(deadAfter) // it is only unreachable so far
 		}
 		if known, ok := mv.dead[m.Node]; ok && known.Before(since) {
 			since = known
@@ -218,6 +222,7 @@ func (mv *Mover) noteDead() {
 		dead[m.Node] = since
 	}
 	mv.dead = dead
+
 	deadFor := make(map[storage.NodeID]time.Duration, len(dead))
 	for node, since := range dead {
 		deadFor[node] = now.Sub(since)

@@ -31,6 +31,7 @@ func (mv *Mover) removalFacts(w *moveWork, place metastore.Partition, s *raftlog
 				current = responds && p.Match >= w.commit
 			}
 		}
+
 		if current || a.Replica == s.Replica {
 			f.current = append(f.current, a.Replica)
 		} else if _, dead := mv.isDead(a.Node); dead && !responds {
@@ -51,15 +52,19 @@ func (f *removalFacts) quorumWithout(r storage.ReplicaID) bool {
 
 func (f *moveFacts) stepOfRemoval() nextStep {
 	r := &f.removal
+
+	// A replica has already left, perhaps under another leader. A second one must not.
 	for _, id := range r.assigned {
 		if !f.isMember(id) {
 			return nextStep{step: stepFinish, phase: phaseFinished, removed: id, why: "the surplus replica has left the group"}
 		}
 	}
+
 	old := f.target.Remove
 	if !r.quorumWithout(old) && len(r.dead) > 0 {
 		old = r.dead[0]
 	}
+
 	switch {
 	case !r.quorumWithout(old):
 		return nextStep{step: stepWait, phase: phaseStarted, why: "the remaining replicas would have no quorum"}
@@ -70,6 +75,7 @@ func (f *moveFacts) stepOfRemoval() nextStep {
 	case r.corrupt && len(r.assigned) == 2:
 		return nextStep{step: stepWait, phase: phaseStarted, why: "the remaining replica awaits repair"}
 	}
+
 	// MinVoters refuses this change if another leader removed a different replica.
 	change := raftlog.Change{Remove: []storage.ReplicaID{old}, MinVoters: len(r.assigned) - 1}
 	return nextStep{step: stepChange, phase: phaseSwaps, change: change, why: "removing the surplus replica"}

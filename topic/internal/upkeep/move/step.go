@@ -120,6 +120,8 @@ func stepOf(f *moveFacts) nextStep {
 	case slices.Contains(f.conf.Learners, f.target.Add.Replica):
 		return f.stepOfLearner()
 	}
+
+	// The new replica is in no configuration, so the move can still be canceled.
 	switch f.destination {
 	case destinationLost, destinationLeaving, destinationStuck, destinationYields:
 		return nextStep{step: stepCancel, phase: phaseCancelled, why: f.destination.String()}

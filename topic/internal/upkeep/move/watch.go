@@ -46,6 +46,7 @@ func (mv *Mover) watched() (all []*local.Replica) {
 	w := &mv.watch
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	for a := range w.set {
 		if r := mv.Env.Replicas.Get(a); r != nil && mv.needsWork(r) {
 			all = append(all, r)
@@ -53,6 +54,7 @@ func (mv *Mover) watched() (all []*local.Replica) {
 			delete(w.set, a)
 		}
 	}
+
 	for _, m := range moves {
 		a := wire.Address{Incarnation: m.Incarnation, Partition: m.Partition}
 		if r := mv.Env.Replicas.Get(a); r != nil && !w.set[a] {

@@ -41,6 +41,7 @@ func audit(
 	for _, sum := range others {
 		count[sum]++
 	}
+
 	for sum, n := range count {
 		if n > replicas/2 {
 			if sum == mine {
@@ -49,6 +50,8 @@ func audit(
 			return minority, sum
 		}
 	}
+
+	// While a replica has not responded, its digest could still make a majority.
 	if len(count) > 1 && len(others)+1 == replicas {
 		return undecided, storage.SegmentSum{}
 	}

@@ -20,6 +20,7 @@ func (rp *Repairer) SendRange(ctx context.Context, r *local.Replica, q wire.Fill
 	buf := rp.Transfer.Buffers.Get()
 	defer rp.Transfer.Buffers.Put(buf)
 	log := r.Group.Log()
+
 	var frames []byte
 	var err error
 	for _, most := range [...]int{rp.Transfer.Chunk(), 1} { // later frames may be corrupt here too
@@ -29,6 +30,7 @@ func (rp *Repairer) SendRange(ctx context.Context, r *local.Replica, q wire.Fill
 			break
 		}
 	}
+
 	switch {
 	case errors.Is(err, storage.ErrCompacted):
 		return fmt.Errorf("topic: entry %d of %v: %w", q.Next, r.Address, wire.ErrTrimmed)
@@ -37,6 +39,7 @@ func (rp *Repairer) SendRange(ctx context.Context, r *local.Replica, q wire.Fill
 	case len(frames) == 0:
 		return raftlog.Retry(fmt.Errorf("topic: entry %d of %v: %w", q.Next, r.Address, storage.ErrBeyond))
 	}
+
 	rp.Transfer.FilledOut.Add(uint64(len(frames)))
 	return wire.WriteFill(rp.Transfer.Paced(ctx, w), wire.FillFrames, frames)
 }
@@ -132,6 +135,7 @@ func (rp *Repairer) framesFrom(ctx context.Context, node raftlog.NodeID, p Targe
 	if err != nil {
 		return nil, err
 	}
+
 	rp.Transfer.FilledIn.Add(uint64(len(frames)))
 	return frames, nil
 }

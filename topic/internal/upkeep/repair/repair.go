@@ -33,6 +33,7 @@ func (rp *Repairer) RepairLog(p Target, log *storage.Log) (got int64, err error)
 	if got, err = rp.repairSnapshot(rp.Env.Life, p, log); err != nil {
 		return got, err
 	}
+
 	v := log.Verify(log.Position().AuxIndex)
 	last := storage.Index(0)
 	for rp.Env.Life.Err() == nil {

@@ -121,6 +121,7 @@ func (s *scrubber) admit() {
 	all := s.suspected.all
 	s.suspected.all = nil
 	s.suspected.lock.Unlock()
+
 	for r, segments := range all {
 		i := s.pending[r]
 		if i == nil {
@@ -153,6 +154,7 @@ func (s *scrubber) heal() time.Duration {
 			next = min(next, wait)
 			continue
 		}
+
 		i.segments = slices.DeleteFunc(i.segments, func(first storage.Index) bool {
 			return s.Env.Life.Err() == nil && s.healSegment(r, first) == nil
 		})
@@ -161,6 +163,7 @@ func (s *scrubber) heal() time.Duration {
 			delete(s.pending, r)
 			continue
 		}
+
 		i.pause = backoff.Next(i.pause, firstHeal, lastHeal)
 		i.at = s.Env.Clock.Now().Add(i.pause)
 		next = min(next, i.pause)
@@ -213,8 +216,9 @@ func (s *scrubber) repair(r *local.Replica, v *storage.Verifier, damage *storage
 	if err == nil || s.Env.Life.Err() != nil || errors.Is(err, storage.ErrCompacted) || errors.Is(err, storage.ErrClosed) {
 		return err
 	}
+
 	reason := fmt.Errorf("%w; no other replica could supply the data: %w", damage, err)
-	if s.pending[r].pause == 0 {
+	if s.pending[r].pause == 0 { // only the first attempt is reported
 		r.Logger(s.Env.Logger).Error("replica log is corrupt, and no other replica could supply the data yet", zap.Error(reason))
 		s.OnDamage(r, v.Next(), reason)
 	}

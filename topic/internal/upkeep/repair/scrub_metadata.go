@@ -24,6 +24,7 @@ func (rp *Repairer) Metadata() *local.Replica {
 	if g == nil {
 		return nil
 	}
+
 	rp.metadataLog.Lock()
 	defer rp.metadataLog.Unlock()
 	r := rp.metadataLog.now
@@ -50,6 +51,7 @@ func (rp *Repairer) metadataReplicas() (all []metastore.Assignment) {
 		}
 		return 2
 	}
+
 	slices.SortStableFunc(members, func(a, b metastore.Member) int { return rank(a) - rank(b) })
 	for _, m := range members {
 		all = append(all, metastore.Assignment{Replica: m.Replica, Node: m.Node})

@@ -28,6 +28,7 @@ func (rp *Repairer) SendSnapshot(ctx context.Context, r *local.Replica, q wire.F
 	if err != nil {
 		return raftlog.Retry(fmt.Errorf("topic: producer state of %v at entry %d: %w", r.Address, q.Next, err))
 	}
+
 	for part := range slices.Chunk(data, wire.FillChunk) {
 		if err := wire.WriteFill(rp.Transfer.Paced(ctx, w), wire.FillState, part); err != nil {
 			return err
@@ -44,10 +45,13 @@ func (rp *Repairer) repairSnapshot(ctx context.Context, p Target, log *storage.L
 	if at.AuxIndex == 0 {
 		return 0, nil
 	}
+
 	_, damage := log.ReadAux(at.AuxIndex)
 	if !errors.As(damage, new(*storage.DamageError)) {
 		return 0, damage
 	}
+
+	// The local log is tried first, because it needs no other replica.
 	data, err := rp.RebuildSnapshot(log, at, p.Incarnation)
 	if err != nil {
 		var e error
@@ -55,6 +59,7 @@ func (rp *Repairer) repairSnapshot(ctx context.Context, p Target, log *storage.L
 			return 0, fmt.Errorf("%w; rebuilding it from the log failed (%w), and so did fetching it from another replica: %w", damage, err, e)
 		}
 	}
+
 	if err := log.RewriteAux(at.AuxIndex, data); err != nil {
 		return 0, err
 	}

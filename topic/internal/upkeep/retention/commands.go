@@ -93,8 +93,10 @@ func splitBytes(segments []storage.SegmentInfo, commands []int64, keep int64, he
 		ofRecords[i].Bytes -= commands[i]
 		ofCommands[i].Bytes = commands[i]
 	}
+
 	n = keptBytes(ofRecords, keep)
 	for i, over := n, keptBytes(ofCommands, max(keep, minCommandBytes)); i < over; i++ {
+		// Excess commands remove a segment only if it has no records, or none that is still needed.
 		if segments[i+1].Offset <= max(held, segments[n].Offset) {
 			n = i + 1
 		} else {

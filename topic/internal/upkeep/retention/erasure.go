@@ -46,10 +46,14 @@ func (rt *Retainer) eraseDue(part Partition, config metastore.TopicConfig) (entr
 	if config.Retention.Age == 0 && part.Start() == 0 && log.NextOffset() > 0 {
 		return nil, nil // it keeps all records
 	}
+
 	age, err := part.PayloadAge()
 	if age >= rt.ErasureStep {
 		entries = append(entries, part.RollEntry())
 	}
+
+	// Ordinary retention trims only if that removes a record. Segments
+	// without any can still hold commands with users' data.
 	segments, listErr := log.Segments()
 	if n := segmentsBelow(segments, part.Start()); n > 0 && expiredSegments(segments, part.Start()) == 0 {
 		var start storage.LogStart

@@ -192,6 +192,7 @@ func (rt *Retainer) overdue(part Partition, age time.Duration, p *retentionPass)
 	if !held {
 		return false
 	}
+
 	_, children := rt.Env.Meta.Attachments(part.Replica().Incarnation)
 	for _, a := range children {
 		age = max(age, a.Delay)
@@ -215,6 +216,7 @@ func (rt *Retainer) entriesDue(part Partition, keep metastore.Retention, p *rete
 		add(nil, clustertime.ErrUnknown)
 	}
 	if p.expires {
+		// If the clocks disagree, the append times may be right and this clock slow.
 		if p.now.Agreed() {
 			add(part.RewindDue(p.now.Alone()))
 		}
@@ -222,8 +224,12 @@ func (rt *Retainer) entriesDue(part Partition, keep metastore.Retention, p *rete
 		keep.Age = 0 // segments are removed once their records have expired
 	}
 
+	// Once a compaction pass has written the start of the log, only the compactor may trim it.
 	compacted, survivors := part.Compaction()
-	if p.full && !survivors && (!keep.IsZero() || (compacted && part.Start() > 0) || part.Start() > part.Replica().Group.Log().StartOffset()) {
+	hasExpired := func() bool {
+		return (compacted && part.Start() > 0) || part.Start() > part.Replica().Group.Log().StartOffset()
+	}
+	if p.full && !survivors && (!keep.IsZero() || hasExpired()) {
 		start, doubt, err := rt.due(part, keep, p)
 		why = cmp.Or(doubt, why)
 		oversized = doubt != ""
@@ -286,15 +292,17 @@ func (rt *Retainer) free() {
 		rt.bytes = bytes
 		rt.requests = 0
 	}
+
+	withinRate := rt.repaid.Sub(now) <= (maxRequests-1)*freeEvery
 	switch {
 	case bytes == 0:
 		rt.waiting = time.Time{}
 	case rt.waiting.IsZero():
 		rt.waiting = now
-	case now.Sub(rt.waiting) >= freeAfter && rt.requests < maxRequests && rt.repaid.Sub(now) <= (maxRequests-1)*freeEvery:
+	case now.Sub(rt.waiting) >= freeAfter && rt.requests < maxRequests && withinRate:
 		rt.repaid = now.Add(max(rt.repaid.Sub(now), 0) + freeEvery)
 		rt.waiting = now
-		rt.requests = rt.requests + 1
+		rt.requests++
 		rt.Env.Host.CutJournal()
 	}
 }
