@@ -91,6 +91,7 @@ func (m *Member) Update(ctx context.Context, change func(*State) error) (State, 
 		if err != nil {
 			return State{}, err
 		}
+
 		s.revision++
 		if err := m.Env.Meta.SwapSetting(ctx, stateKey, value, string(s.encode())); !errors.Is(err, metastore.ErrStale) {
 			return s, err
@@ -110,10 +111,11 @@ func (m *Member) Hold(p ext.Partition) storage.Offset {
 	if t, err := m.Env.Meta.TopicByIncarnation(p.Incarnation); err == nil && (t.IsSystem() || m.excludes(t.Name)) {
 		return ext.NoHold
 	}
+
 	if archived := m.archived.Load(); archived != nil {
 		return (*archived)[p]
 	}
-	return 0
+	return 0 // the writer has sent no offsets yet, so everything is held
 }
 
 // excludes reports whether the archive leaves out a topic, or the one that it is a hidden part of.
@@ -125,6 +127,7 @@ func (m *Member) excludes(topic string) bool {
 	if !reserved.IsHidden(topic) {
 		return excluded.Has(topic)
 	}
+
 	id, _ := hex.DecodeString(strings.TrimPrefix(topic, reserved.PostponedPrefix)) // IsHidden has checked it
 	owner, err := m.Env.Meta.TopicByIncarnation(storage.Incarnation(id))
 	return err == nil && excluded.Has(owner.Name)
@@ -147,7 +150,7 @@ func (m *Member) refresh() State {
 		m.excluded.Store(&s.Exclude)
 		m.holding.Store(&holds)
 	} else {
-		m.holding.CompareAndSwap(nil, &holds)
+		m.holding.CompareAndSwap(nil, &holds) // a failed read keeps the last decision
 	}
 	return s
 }
@@ -172,6 +175,7 @@ func (m *Member) release(seen State) {
 	ctx, cancel := clock.WithTimeout(m.Env.Life, m.Env.Clock, refreshEvery)
 	defer cancel()
 	s, err := m.Update(ctx, func(s *State) error {
+		// If a point was written meanwhile, the archive is no longer behind.
 		s.Released = s.Released || s.Verified == seen.Verified
 		return nil
 	})
@@ -195,6 +199,7 @@ func (m *Member) Advance(ctx context.Context, archived Offsets) {
 			}
 		}
 	}
+
 	requests := map[storage.NodeID][]byte{}
 	for node, offsets := range byNode {
 		requests[node] = offsets.append(newRequest(opAdvance))
@@ -207,6 +212,7 @@ func (m *Member) serveAdvance(ctx context.Context, archived Offsets) error {
 	if holding := m.holding.Load(); holding != nil && *holding {
 		return nil
 	}
+
 	err := m.Env.Meta.Barrier(ctx)
 	m.refresh()
 	return err

@@ -80,6 +80,7 @@ func (m *Member) Await(ctx context.Context, s State, t Ticket) (Ticket, error) {
 	if err != nil {
 		return t, err
 	}
+
 	d := newDecoder(response)
 	next := readTicket(d)
 	if d.End() == nil {
@@ -99,6 +100,7 @@ func (m *Member) call(ctx context.Context, node storage.NodeID, request []byte) 
 func (m *Member) callAll(ctx context.Context, requests map[storage.NodeID][]byte) map[storage.NodeID][]byte {
 	ctx, cancel := clock.WithTimeout(ctx, m.Env.Clock, callAllTimeout)
 	defer cancel()
+
 	var calls sync.WaitGroup
 	var mu sync.Mutex
 	responses := map[storage.NodeID][]byte{}

@@ -71,15 +71,28 @@ func readDuration(d *codec.Decoder) time.Duration {
 }
 
 func (s *State) encode() []byte {
-	b := codec.AppendUvarints(codec.AppendUvarints([]byte{version}, s.revision), s.Every.Milliseconds(), s.MaxHold.Milliseconds())
-	b = codec.AppendBool(codec.AppendUvarints(b, uint64(s.Writer), s.Claim, uint64(max(s.Verified, 0))), s.Released)
-	b = codec.AppendUvarints(codec.AppendBytes(codec.AppendBytes(b, s.History), s.Parent), s.Epoch, s.Number)
+	b := codec.AppendUvarints([]byte{version}, s.revision)
+	b = codec.AppendUvarints(b, s.Every.Milliseconds(), s.MaxHold.Milliseconds())
+	b = codec.AppendUvarints(b, uint64(s.Writer), s.Claim, uint64(max(s.Verified, 0)))
+	b = codec.AppendBool(b, s.Released)
+
+	b = codec.AppendBytes(b, s.History)
+	b = codec.AppendBytes(b, s.Parent)
+	b = codec.AppendUvarints(b, s.Epoch, s.Number)
 	b = codec.AppendUvarints(append(b, s.Last[:]...), len(s.Pending))
 	for _, id := range s.Pending {
 		b = append(b, id[:]...)
 	}
-	b = codec.AppendUvarints(codec.AppendUvarints(b, max(s.BaseTime, 0), s.BaseBytes, s.NewBytes), s.Lost, s.Breaks, uint64(max(s.BreakTime, 0)))
-	b = codec.AppendUvarints(codec.AppendBytes(codec.AppendBytes(codec.AppendBytes(b, s.Break), s.Failure), s.Upkeep), s.Paused.Milliseconds())
+
+	b = codec.AppendUvarints(b, max(s.BaseTime, 0), s.BaseBytes, s.NewBytes)
+
+	b = codec.AppendUvarints(b, s.Lost, s.Breaks, uint64(max(s.BreakTime, 0)))
+	b = codec.AppendBytes(b, s.Break)
+	b = codec.AppendBytes(b, s.Failure)
+	b = codec.AppendBytes(b, s.Upkeep)
+	b = codec.AppendUvarints(b, s.Paused.Milliseconds())
+
+	// Without exclusions, the state keeps the version that older releases read.
 	if len(s.Exclude) == 0 {
 		return b
 	}
@@ -154,6 +167,7 @@ const maxPartitions = 2 * metastore.MaxClusterPartitions
 func decodeRequest(b []byte) (r request, err error) {
 	d := newDecoder(b)
 	d.Version(version)
+
 	switch r.op = d.Byte(); r.op {
 	case opAdvance:
 		r.offsets = Offsets{}

@@ -79,6 +79,7 @@ func committed(views []view) (Entry, bool) {
 	if i < 0 {
 		return Entry{}, false
 	}
+
 	leader := views[i]
 	agree := 0
 	for _, v := range views {
@@ -103,6 +104,7 @@ func (m *Member) views(partitions []ext.Partition) []view {
 		if s.Failed != nil {
 			continue
 		}
+
 		views[i] = view{replica: s.Replica, Entry: Entry{s.Term, s.Applied}}
 		if s.Role == raftlog.RoleLeaderActive && s.Applied == s.Last && !s.ConfPending && len(s.Conf.VotersOutgoing) == 0 {
 			views[i].voters = s.Conf.Voters

@@ -86,6 +86,7 @@ func Serve(ctx context.Context, l Leader, gate *Gate, request []byte) ([]byte, e
 	if err != nil {
 		return nil, err
 	}
+
 	var s Snapshot
 	switch r.Op {
 	case OpPause:
@@ -94,6 +95,8 @@ func Serve(ctx context.Context, l Leader, gate *Gate, request []byte) ([]byte, e
 		err = updateLease(ctx, l, r)
 	case OpCut:
 		defer gate.pause(r.Backup, 0)
+
+		// The lease precedes the snapshot, so that the records which the snapshot describes are held.
 		if err = l.Barrier(ctx); err == nil {
 			err = updateLease(ctx, l, r)
 		}
@@ -115,6 +118,7 @@ func updateLease(ctx context.Context, l Leader, r Request) error {
 	if err != nil {
 		return err
 	}
+
 	var held bool
 	l.View(func(m ext.Machine) { held = m.(*hold.State).Has(r.Backup) })
 	switch from := max(r.From, start); {

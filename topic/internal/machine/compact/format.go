@@ -88,6 +88,7 @@ func DecodeCommand(data []byte) (Command, error) {
 	d := codec.NewDecoder(data, errFormat)
 	d.Version(version)
 	c := Command{Op: Op(d.Byte()), Revision: storage.Index(d.Uvarint())}
+
 	switch c.Op {
 	case OpBegin:
 		readOffsets(&d, &c.Horizon)
@@ -101,6 +102,7 @@ func DecodeCommand(data []byte) (Command, error) {
 	default:
 		d.Failf("op %d", c.Op)
 	}
+
 	if err := d.End(); err != nil {
 		return Command{}, err
 	}
@@ -146,6 +148,7 @@ func Decode(data []byte) (ext.Machine, error) {
 	if len(data) == 0 {
 		return new(State), nil
 	}
+
 	d := codec.NewDecoder(data, errFormat)
 	d.Version(version)
 	s := &State{
@@ -160,6 +163,7 @@ func Decode(data []byte) (ext.Machine, error) {
 		c.Stamp = d.Varint()
 		s.Cohorts = append(s.Cohorts, c)
 	}
+
 	if s.Current.Covered() != s.Current.Cut {
 		d.Failf("the index ends at offset %d of %d", s.Current.Covered(), s.Current.Cut)
 	}

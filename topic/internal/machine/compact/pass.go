@@ -103,6 +103,8 @@ func (l Limits) findSuperseded(
 	resume storage.Offset,
 ) (superseded func(Record) bool, clean storage.Offset, err error) {
 	latest, clean, err := l.latestOffsets(ctx, log, dirty)
+
+	// If the keys do not all fit in the map, a sieve is worth its further scans only if it can cover twice as much.
 	if covered := clean - dirty.From; err == nil && clean < dirty.To && int64(covered) < maxDirtyPerKey*int64(l.Keys)/2 {
 		latest = nil // free the map; the scans below need the memory
 		s := &sieve{Limits: l, log: log, dirtyRange: dirty, resume: resume}
@@ -124,6 +126,7 @@ func (l Limits) latestOffsets(ctx context.Context, log Log, r Range) (map[digest
 		if r.Key == nil {
 			return true
 		}
+
 		key := digestOf(r.Key)
 		if len(latest) >= l.Keys {
 			if _, known := latest[key]; !known {
@@ -152,12 +155,12 @@ func (l Limits) copySurvivors(
 
 	keep := func(r Record) bool {
 		switch {
-		case r.Offset >= clean:
+		case r.Offset >= clean: // not examined for later records
 		case superseded(r), r.Key != nil && r.Tombstone && r.Offset < p.Horizon:
 			return false
-		case r.Key == nil:
+		case r.Key == nil: // nothing supersedes a record without a key
 		case r.Tombstone && r.Offset >= s.Current.Clean:
-			c.Tombstones = r.Offset + 1
+			c.Tombstones = r.Offset + 1 // a later pass removes it, after TombstoneAge
 		}
 		return true
 	}

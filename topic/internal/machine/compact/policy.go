@@ -55,6 +55,8 @@ func (f *Facts) expiry() storage.Offset {
 	if to := min(f.overBytes(), f.Hold); to > f.Start {
 		return to
 	}
+
+	// After a pass, the log's start no longer shows where the partition starts, so an expiry must record that first.
 	if f.Unrecorded && f.Hold >= f.Start {
 		return f.Start
 	}
@@ -72,12 +74,13 @@ func (f *Facts) overBytes() storage.Offset {
 	if n == 0 || f.RetainBytes == 0 {
 		return 0
 	}
+
 	kept := f.Segments[n]
 	extents := f.Current.Extents
 	switch i := sort.Search(len(extents), func(i int) bool { return extents[i].Entry >= kept.First }); i {
-	case len(extents):
+	case len(extents): // the whole output of the last pass is in the removed segments
 		return kept.Offset
-	case 0:
+	case 0: // none of it is
 		return 0
 	default:
 		return extents[i-1].End
@@ -97,7 +100,7 @@ func (f *Facts) horizon() storage.Offset {
 	horizon := f.Current.Horizon
 	for _, c := range f.Cohorts {
 		if f.Now-c.Stamp > f.TombstoneAge.Milliseconds() {
-			horizon = max(horizon, min(c.End, f.End-1))
+			horizon = max(horizon, min(c.End, f.End-1)) // the last record always survives
 		}
 	}
 	return horizon
@@ -112,6 +115,8 @@ func (f *Facts) due() bool {
 	if limit == 0 || limit < f.Current.Clean || f.Hold < f.Start || f.Start >= f.End {
 		return false
 	}
+
+	// Only the part below limit can shrink. Its size is estimated from its share of the offsets.
 	dirty := f.LogBytes - f.Current.CleanBytes
 	if limit <= clean && limit < f.End {
 		dirty = 0
@@ -122,11 +127,13 @@ func (f *Facts) due() bool {
 	if min(f.Wanted, limit) > clean || dirty >= max(f.LogBytes-dirty, minDirtyBytes) {
 		return true
 	}
+
 	// A time in the future is from a wrong clock and must not delay compaction.
 	age := f.Now - max(f.Finished, f.Oldest)
 	if f.ErasureStep > 0 && max(age, -age) > f.ErasureStep.Milliseconds() && (limit > clean || f.Start > f.Erased) {
 		return true
 	}
+
 	wait := f.TombstoneAge
 	if f.MaxLag > 0 {
 		wait = min(wait, f.MaxLag-f.MinLag)

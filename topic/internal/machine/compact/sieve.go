@@ -68,12 +68,14 @@ func (s *sieve) superseded(r Record) bool {
 func (s *sieve) fill(ctx context.Context, width uint64) error {
 	s.latest = map[digest]int{}
 	defer func() { s.latest = nil }()
+
 	for low := uint64(0); low < keySpace; {
 		width = min(max(width, 1), keySpace-low)
 		fits, err := s.markDirty(ctx, low, width)
 		if err == nil && fits {
 			err = s.markClean(ctx)
 		}
+
 		switch {
 		case err != nil:
 			return err
@@ -81,6 +83,8 @@ func (s *sieve) fill(ctx context.Context, width uint64) error {
 			width /= 2
 		default:
 			low += width
+
+			// Aim at a map that is 95% full in the next scan.
 			width = uint64(float64(width) * min(0.95*float64(s.Keys)/float64(len(s.latest)), 16))
 		}
 	}

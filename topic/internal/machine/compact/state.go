@@ -114,6 +114,7 @@ func (s *State) Apply(e ext.Entry, command []byte) (any, error) {
 }
 
 func (s *State) begin(e ext.Entry, c Command) error {
+	// Above Clean, the records that a tombstone deletes may still exist, and would come back without it.
 	if c.Horizon < s.Current.Horizon || c.Horizon > s.Current.Clean || c.Horizon >= e.Next {
 		return ErrStale
 	}
@@ -134,6 +135,7 @@ func (s *State) keep(e ext.Entry, c Command) error {
 	case len(p.Extents) >= maxExtents:
 		return errIndexFull
 	}
+
 	p.Clean = c.Clean
 	p.Tombstones = max(p.Tombstones, c.Tombstones)
 	p.Extents = append(p.Extents, Extent{c.To, e.Index})
@@ -145,13 +147,17 @@ func (s *State) keep(e ext.Entry, c Command) error {
 
 func (s *State) finish(e ext.Entry, c Command) (any, error) {
 	p := s.Pending
+
+	// Finishing removes the old segments, so everything below the cut must have been copied.
 	if p.Covered() != p.Cut || c.To != p.Cut || c.Term == 0 || c.Term > e.Term {
 		return nil, ErrStale
 	}
+
 	cohorts := slices.DeleteFunc(slices.Clone(s.Cohorts), func(c Cohort) bool { return c.End <= p.Horizon })
 	if p.Tombstones > 0 {
 		cohorts = thin(append(cohorts, Cohort{p.Tombstones, e.Stamp}))
 	}
+
 	*s = State{Revision: e.Index, Current: p, Finished: e.Stamp, Cohorts: cohorts}
 	return storage.LogStart{Index: p.Begin - 1, Term: c.Term, Offset: p.Cut}, nil
 }

@@ -17,6 +17,7 @@ func Classify(n *permit.Needs, p ext.Partition, request []byte) {
 		classifyLedger(n, p, request)
 		return
 	}
+
 	d := codec.NewDecoder(request, errMalformed)
 	v := d.Version(offerVersion)
 	switch span := readSpan(&d); {

@@ -67,6 +67,7 @@ func decodeLedgerRequest(b []byte) (ledgerRequest, error) {
 	d.Version(ledgerVersion)
 	offset := func() storage.Offset { return storage.Offset(d.UvarintMax(math.MaxInt64)) }
 	r := ledgerRequest{op: ledgerOp(d.Byte()), stream: readStream(&d), epoch: d.Uvarint32()}
+
 	switch r.op {
 	case opMerge:
 		r.ledger = ReadLedger(&d)
@@ -84,6 +85,7 @@ func decodeLedgerRequest(b []byte) (ledgerRequest, error) {
 	if r.op == opRedrive {
 		r.batch = d.Rest()
 	}
+
 	if r.stream.Channel&Redrive == 0 {
 		d.Failf("the stream returns no dead letters")
 	}
@@ -143,6 +145,7 @@ func (r Remote) Read(ctx context.Context, within Range, stale bool) (Ledger, err
 	if err != nil {
 		return Ledger{}, err
 	}
+
 	d := codec.NewDecoder(response, errMalformed)
 	l := ReadLedger(&d)
 	return l, d.End()
@@ -159,6 +162,7 @@ func (r Remote) Settle(ctx context.Context, offsets Range, batch []byte) (bool, 
 	if err != nil {
 		return false, err
 	}
+
 	d := codec.NewDecoder(response, errMalformed)
 	settled := d.Bool()
 	return settled, d.End()
@@ -176,15 +180,19 @@ func (s *server) handleLedger(ctx context.Context, request []byte) ([]byte, erro
 	if err != nil {
 		return nil, err
 	}
+
 	if err := s.env.Meta.Require(since.DeadLetterLedgers); err != nil {
 		return nil, raftlog.Retry(err) // the caller's metadata is ahead
 	}
+
+	// Run drops the ledgers of a deleted topic, after which a duplicate would not be recognized.
 	if s.deleted(r.stream.Source.Incarnation) {
 		return nil, errSourceDeleted
 	}
 	if err := s.followRecovery(ctx, r.stream, r.epoch); err != nil {
 		return nil, err
 	}
+
 	switch r.op {
 	case opRead, opPeek:
 		return s.readLedger(ctx, r)
@@ -195,6 +203,8 @@ func (s *server) handleLedger(ctx context.Context, request []byte) ([]byte, erro
 	default:
 		err = errMalformed
 	}
+
+	// An overlap with the ledger is a result, not a failure.
 	if err != nil && !errors.Is(err, errDelivered) {
 		return nil, err
 	}
@@ -224,6 +234,7 @@ func (s *server) followRecovery(ctx context.Context, stream Stream, epoch uint32
 	if !known || last.Epoch >= epoch {
 		return nil
 	}
+
 	end, err := s.host.Resume(ctx, stream.Source, ext.Mark{Epoch: last.Epoch, Offset: math.MaxInt64})
 	if err == nil {
 		_, err = s.leader.Propose(ctx, ledgerRequest{

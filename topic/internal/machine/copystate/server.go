@@ -69,6 +69,7 @@ func (s *server) Handle(ctx context.Context, request []byte) ([]byte, error) {
 	if isLedgerRequest(request) {
 		return s.handleLedger(ctx, request)
 	}
+
 	d := codec.NewDecoder(request, errMalformed)
 	v := d.Version(offerVersion)
 	span := readSpan(&d)
@@ -76,13 +77,18 @@ func (s *server) Handle(ctx context.Context, request []byte) ([]byte, error) {
 	if err := d.End(); err != nil {
 		return nil, err
 	}
+
+	// Run drops the marks of a deleted topic, after which a duplicate would not be recognized.
 	if s.deleted(span.Stream.Source.Incarnation) {
 		return nil, errSourceDeleted
 	}
+
+	// A duplicate is no failure: the mark in the response shows the sender where to continue.
 	err := s.leader.Append(ctx, batch, span.Append(nil))
 	if err != nil && !errors.Is(err, errDelivered) {
 		return nil, err
 	}
+
 	var last Mark
 	s.leader.View(func(m ext.Machine) { last = m.(*State).last[span.Stream] })
 	if v == offerVersion {
@@ -105,12 +111,14 @@ func (s *server) Run(ctx context.Context) {
 		for _, source := range deleted {
 			_, _ = s.leader.Propose(ctx, append([]byte{version}, source[:]...)) // found again if it fails
 		}
+
 		sources := map[storage.Incarnation]bool{}
 		s.leader.View(func(m ext.Machine) {
 			for stream := range m.(*State).last {
 				sources[stream.Source.Incarnation] = true
 			}
 		})
+
 		deleted = nil
 		for source := range sources {
 			if s.deleted(source) {

@@ -123,6 +123,7 @@ func Decode(data []byte) (ext.Machine, error) {
 	if len(data) == 0 {
 		return s, nil
 	}
+
 	d := codec.NewDecoder(data, errMalformed)
 	v := d.Version(withLedgers)
 	var previous Stream
@@ -134,6 +135,7 @@ func Decode(data []byte) (ext.Machine, error) {
 		s.last[stream] = ReadMark(&d)
 		previous = stream
 	}
+
 	if v == withLedgers {
 		s.readLedgers(&d)
 	}
@@ -161,10 +163,12 @@ func (s *State) Append(b []byte) []byte {
 	if len(s.ledgers) > 0 {
 		v = withLedgers
 	}
+
 	b = binary.AppendUvarint(append(b, v), uint64(len(s.last)))
 	for _, stream := range slices.SortedFunc(maps.Keys(s.last), Stream.compare) {
 		b = s.last[stream].Append(stream.append(b))
 	}
+
 	if v == withLedgers {
 		b = binary.AppendUvarint(b, uint64(len(s.ledgers)))
 	}
@@ -182,6 +186,7 @@ func (s *State) Apply(_ ext.Entry, command []byte) (any, error) {
 	if isLedgerRequest(command) {
 		return nil, s.applyToLedger(command)
 	}
+
 	var source storage.Incarnation
 	d := codec.NewDecoder(command, errMalformed)
 	d.Version(version)
@@ -202,6 +207,7 @@ func (s *State) Admit(span []byte) error {
 	if exact && (!d.Bool() || sp.First.Epoch != sp.Last.Epoch || sp.First.Sequence == 0 || sp.Last.Sequence > math.MaxInt64) {
 		d.Failf("the span is no range of dead letters")
 	}
+
 	last, known := s.last[sp.Stream]
 	switch {
 	case d.End() != nil:
@@ -215,6 +221,7 @@ func (s *State) Admit(span []byte) error {
 	case !known && len(s.last) >= maxStreams:
 		return errFull
 	}
+
 	s.advance(sp)
 	return nil
 }

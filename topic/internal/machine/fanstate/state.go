@@ -97,8 +97,9 @@ func (s *State) Apply(e ext.Entry, command []byte) (any, error) {
 
 func (s *State) sync(e ext.Entry, c Sync) {
 	if c.Revision <= s.Revision {
-		return
+		return // a duplicate, or from a node with stale metadata
 	}
+
 	var cursors []Cursor
 	for _, child := range c.Children {
 		if existing := s.cursor(child.Epoch); existing != nil {
@@ -108,8 +109,11 @@ func (s *State) sync(e ext.Entry, c Sync) {
 		anchor := child.anchor(e, c.Revision)
 		cursors = append(cursors, Cursor{child.Epoch, anchor, Position{Mark: anchor}})
 	}
+
 	s.Revision = c.Revision
 	s.Cursors = cursors
+
+	// Only another attachment resets the position, because a forced recovery may undo a detach.
 	s.open = c.Inbound != 0
 	if s.open && c.Inbound != s.inbound {
 		s.inbound = c.Inbound

@@ -21,16 +21,19 @@ func (s *State) Advance(group string, ranges []Range) bool {
 		if s == nil {
 			return false
 		}
+
 		t := s.groups[group].Topic(r.Partition.Incarnation)
 		if t == nil || r.Partition.Index >= uint32(len(t.Slots)) {
 			return false
 		}
 		slot := &t.Slots[r.Partition.Index]
-		if slot.Owner != r.Member || slot.Grant != r.Grant || r.From.Before(slot.Position) || !r.From.Before(r.To) {
+		lost := slot.Owner != r.Member || slot.Grant != r.Grant
+		if lost || r.From.Before(slot.Position) || !r.From.Before(r.To) {
 			return false
 		}
 		slots[i] = slot
 	}
+
 	for i, slot := range slots {
 		slot.move(ranges[i].To, "")
 	}

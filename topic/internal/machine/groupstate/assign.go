@@ -80,6 +80,7 @@ func (g *Group) memberIndex() map[MemberID]int {
 			index[t.Slots[i].Target] = 0
 		}
 	}
+
 	for i := range g.Members {
 		if _, used := index[g.Members[i].ID]; used {
 			index[g.Members[i].ID] = i + 1

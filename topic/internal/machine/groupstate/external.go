@@ -189,9 +189,13 @@ func (s *State) overwrite(r Request) error {
 	case r.ID != 0 && (holder == nil || holder.ID != r.ID):
 		return ErrNotMember
 	}
+
 	if err := s.admitMetadata(r); err != nil {
 		return err
 	}
+
+	// The holder's commits to known partitions are stored in place. Any other change works on
+	// a copy, since it may exceed a limit and must then change nothing.
 	grows := r.ID == 0 || slices.ContainsFunc(r.Topics, func(t Topic) bool {
 		stored := g.Topic(t.Incarnation)
 		return stored == nil || slices.ContainsFunc(t.Slots, func(s Slot) bool { return uint(s.Index) >= uint(len(stored.Slots)) })
@@ -199,6 +203,7 @@ func (s *State) overwrite(r Request) error {
 	if grows {
 		g = s.draft(r.Group)
 	}
+
 	for _, t := range r.Topics {
 		g.setPositions(t)
 	}
@@ -217,6 +222,7 @@ func (s *State) erase(r Request) error {
 	case g.Revision != r.Revision:
 		return ErrChanged
 	}
+
 	for _, t := range r.Topics {
 		stored := g.Topic(t.Incarnation)
 		if stored == nil {
@@ -225,6 +231,7 @@ func (s *State) erase(r Request) error {
 		if len(g.Members) > 0 && g.Holder() == nil && !g.Unlisted(t.Incarnation) { // for Kafka clients, their server checks this
 			return ErrActive
 		}
+
 		for _, slot := range t.Slots {
 			if uint(slot.Index) < uint(len(stored.Slots)) {
 				stored.Slots[slot.Index].move(ext.Oldest(), "")

@@ -16,7 +16,7 @@ import (
 )
 
 // Formats. A size in parentheses is in bytes, other numbers are uvarints, and names
-// and [lists] begin with their length. See package tap for a position.
+// and [lists] begin with their length. See package ext for a position.
 //
 //	state      version(1) | revision | [group], by name
 //	group      name | revision | [member] | [topic]
@@ -250,12 +250,14 @@ func Decode(b []byte) (ext.Machine, error) {
 	if len(b) == 0 {
 		return s, nil
 	}
+
 	d := codec.NewDecoder(b, ErrMalformed)
 	s.History = once.ReadHistory(&d)
 	v := d.Version(versionAnnex)
 	s.revision = Revision(d.Uvarint())
 	groups := readList(&d, func(d *codec.Decoder) *Group { return readGroup(d, v) })
 	checkVersion(&d, v, groups...)
+
 	for i, g := range groups {
 		if i > 0 && groups[i-1].Name >= g.Name {
 			d.Failf("group %q is out of order", g.Name)

@@ -221,6 +221,8 @@ func (s *State) store(g *Group, limit int) error { return s.storeUpTo(g, limit, 
 func (s *State) storeUpTo(g *Group, limit, topics int) error {
 	old := s.groups[g.Name]
 	size := s.size - old.size() + g.size()
+
+	// Topics and size are refused only if they grow, so that a group above those limits can still shrink.
 	switch {
 	case len(g.Members) > MaxMembers:
 		return exceeded("members", len(g.Members), MaxMembers)
@@ -229,9 +231,12 @@ func (s *State) storeUpTo(g *Group, limit, topics int) error {
 	case size > limit && size > s.size:
 		return exceeded("bytes of coordinator state", size, limit)
 	}
+
 	s.groups[g.Name] = g
 	s.size = size
 	s.revise(g)
+
+	// A partition whose owner is still a member stays with it until it is released.
 	members := g.memberIndex()
 	g.assign(members)
 	for _, t := range g.Topics {
@@ -255,11 +260,12 @@ func exceeded(what string, n, limit int) error {
 
 func (s *State) join(r Request) error {
 	if s.groups[r.Group].Member(r.Member.ID) != nil {
-		return nil
+		return nil // a retry
 	}
 	if s.groups[r.Group].Holder() != nil {
 		return errMixed
 	}
+
 	g := s.draft(r.Group)
 	for _, t := range r.Topics {
 		if g.Topic(t.Incarnation) == nil {
@@ -271,6 +277,7 @@ func (s *State) join(r Request) error {
 			return ErrChanged
 		}
 	}
+
 	g.Members = append(g.Members, r.Member)
 	g.Roster = nil
 	limit := maxSize
@@ -300,6 +307,7 @@ func (s *State) leave(r Request) error {
 		delete(s.groups, r.Group)
 		return nil
 	}
+
 	g := s.draft(r.Group)
 	g.Members = slices.DeleteFunc(slices.Clone(g.Members), func(m Member) bool { return m.ID == r.ID })
 	g.setRoster(g.Roster.WithoutClients())
@@ -317,6 +325,8 @@ func (s *State) commit(r Request) (fenced []uint32) {
 			fenced = append(fenced, uint32(i))
 			continue
 		}
+
+		// A late commit must not move the position back.
 		if slot.Position.Before(c.Position) {
 			slot.move(c.Position, "")
 		}
@@ -363,12 +373,15 @@ func (s *State) seek(r Request) error {
 	case g.Revision != r.Revision:
 		return ErrChanged
 	}
+
 	for _, t := range r.Topics {
 		g.setPositions(t)
 	}
 	if err := s.store(g, maxSize); err != nil {
 		return err
 	}
+
+	// This follows store, which gives the group its new revision.
 	for _, t := range r.Topics {
 		slots := g.Topic(t.Incarnation).Slots
 		for _, moved := range t.Slots {

@@ -96,6 +96,7 @@ func (s *State) Append(b []byte) []byte {
 	for _, v := range [...]uint64{uint64(s.window), uint64(s.fence), uint64(s.fenced)} {
 		b = binary.AppendUvarint(b, v)
 	}
+
 	var end storage.Offset
 	var stamp int64
 	for i := 0; i < s.Len(); {
@@ -104,6 +105,7 @@ func (s *State) Append(b []byte) []byte {
 		for i+n < s.Len() && s.ids.at(i+n).follows(s.ids.at(i+n-1)) {
 			n++
 		}
+
 		b = binary.LittleEndian.AppendUint32(binary.AppendUvarint(b, uint64(n)), first.writer)
 		b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(first.offset-end)), uint64(first.stamp-stamp))
 		end = first.offset + storage.Offset(n)
@@ -126,11 +128,13 @@ func Decode(b []byte) (ext.Machine, error) {
 	if len(b) == 0 {
 		return s, nil
 	}
+
 	d := codec.NewDecoder(b, errMalformed)
 	d.Version(version)
 	s.window = d.Uvarint32()
 	s.fence = d.Uvarint32()
 	s.fenced = storage.Offset(d.UvarintMax(math.MaxInt64))
+
 	var e entry
 	for d.Len() > 0 && !d.Failed() {
 		n := d.CountMax(MaxLimit-s.Len(), len(e.id))
@@ -142,6 +146,7 @@ func Decode(b []byte) (ext.Machine, error) {
 		if n == 0 || e.offset < 0 || e.offset > math.MaxInt64-storage.Offset(n) || e.stamp < 0 {
 			d.Failf("a run of %d IDs at offset %d and time %d", n, e.offset, e.stamp)
 		}
+
 		for range n {
 			d.Fill(e.id[:])
 			s.ids.push(e)

@@ -210,15 +210,19 @@ func (rs Results) Resolve() {
 func (s *State) Admit(t Terms, ids []Digest, stamp int64, next storage.Offset) Results {
 	s.window = t.Window
 	s.ids.drop(s.expired(t.Now, s.window))
+
 	if t.Mode == Probe && t.Partitions > s.fence {
 		s.fence = t.Partitions
 		s.fenced = next
 	}
+
 	if t.Mode != Restore {
 		if results := s.Check(t, ids); results != nil {
 			return results
 		}
 	}
+
+	// Restored IDs were not checked, so they may repeat or exceed the limit.
 	for i, id := range ids {
 		if t.Mode == Write || (s.Len() < MaxLimit && s.ids.find(id) < 0) {
 			s.ids.push(entry{id, t.Writer, next + storage.Offset(i), stamp})

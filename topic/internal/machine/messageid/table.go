@@ -49,6 +49,7 @@ func (t *table) find(id Digest) int {
 	if t.n == 0 {
 		return -1
 	}
+
 	if t.slots == nil {
 		t.seed = maphash.MakeSeed()
 		t.resize()
@@ -56,6 +57,7 @@ func (t *table) find(id Digest) int {
 			t.insert(slot{t.hash(t.at(i).id), t.first + uint32(i)})
 		}
 	}
+
 	hash := t.hash(id)
 	mask := uint32(len(t.slots) - 1)
 	for p := hash & mask; t.slots[p].hash != 0; p = (p + 1) & mask {
@@ -77,6 +79,7 @@ func (t *table) push(e entry) {
 	last := &t.blocks[len(t.blocks)-1]
 	*last = append(*last, e)
 	t.n++
+
 	if t.slots == nil {
 		return
 	}
@@ -94,13 +97,15 @@ func (t *table) drop(n int) {
 	for i := 0; i < n && t.slots != nil; i++ {
 		t.remove(slot{t.hash(t.at(i).id), t.first + uint32(i)})
 	}
-	t.n = t.n - n
-	t.first = t.first + uint32(n)
-	t.skip = t.skip + n
+
+	t.n -= n
+	t.first += uint32(n)
+	t.skip += n
 	for ; t.skip >= blockEntries; t.skip -= blockEntries {
 		t.blocks[0] = nil
 		t.blocks = t.blocks[1:]
 	}
+
 	if t.n == 0 {
 		*t = table{}
 	} else if t.n < len(t.slots)/8 {

@@ -126,9 +126,12 @@ func (s *State) Apply(e ext.Entry, command []byte) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
+	// Neither the format nor the time goes back, whichever leader wrote the command.
 	s.Format = max(s.Format, c.Format)
 	s.Now = max(s.Now, c.Now)
 	s.Wall = c.Wall
+
 	st := step{
 		State:  s,
 		format: c.Format,
@@ -136,14 +139,18 @@ func (s *State) Apply(e ext.Entry, command []byte) (any, error) {
 		start:  min(c.Start, e.Next),
 		result: Result{Ops: make([]OpResult, len(c.Ops))},
 	}
+
+	// The grace comes before expiry, which would end the leases that it is meant to prolong.
 	for _, q := range s.Queues {
 		q.prolong(c.Grace)
 		st.expire(q)
 		st.remove(q, st.start)
 	}
+
 	for i, op := range c.Ops {
 		st.result.Ops[i] = st.applyOnce(op)
 	}
+
 	for _, q := range s.Queues {
 		q.tidy()
 	}
@@ -255,6 +262,7 @@ func (s *step) lease(q *Queue, items []Item) OpResult {
 	if q.Paused { // since the leader chose the items
 		return result
 	}
+
 	for n, item := range items {
 		i := len(q.records)
 		if item.Offset == q.next && q.next < s.entry.Next && q.roomForNew() > 0 {
@@ -264,10 +272,13 @@ func (s *step) lease(q *Queue, items []Item) OpResult {
 		} else if i = q.find(item.Offset); i < 0 || q.records[i].status != ready {
 			continue
 		}
+
+		// The record was canceled before its turn, or is meant for another queue.
 		if q.dropTombstones(item.Offset, item.Offset+1) > 0 || (item.Lease == Skip && s.format >= V2) {
 			q.set(i, settled)
 			continue
 		}
+
 		r := &q.records[i]
 		r.lease = result.Token
 		r.due = s.Now + q.Visibility
@@ -291,6 +302,8 @@ func (s *step) settle(q *Queue, op *Op, item Item) byte {
 	}
 
 	r := &q.records[i]
+
+	// From V2, an expired lease still counts until the record is leased again.
 	if held := r.status == leased || (r.expired && s.format >= V2); !held || r.lease != item.Lease {
 		return Stale
 	}
@@ -343,8 +356,9 @@ func (s *step) fail(q *Queue, i int, rejected bool, cause string) {
 		causes += other.causes
 	}
 	if causes > maxCauses {
-		cause = ""
+		cause = "" // the state must stay below ext.MaxState
 	}
+
 	r := q.records[i]
 	q.set(i, settled)
 	q.causes += len(cause)
@@ -371,15 +385,16 @@ func (s *step) expire(q *Queue) {
 	if q.due > s.Now {
 		return
 	}
+
 	q.due = Never
 	for i := range q.records {
 		switch r := &q.records[i]; {
-		case r.status == ready, r.status == parking:
+		case r.status == ready, r.status == parking: // these have no timer
 		case r.due > s.Now:
 			q.due = min(q.due, r.due)
 		case r.status == delayed:
 			q.set(i, ready)
-		default:
+		default: // a lease has run out
 			s.result.Expired++
 			s.retry(q, i, 0, "")
 			r.expired = r.status == ready && s.format >= V2
@@ -394,15 +409,20 @@ func (s *step) remove(q *Queue, start storage.Offset) {
 	if !q.lost(start) {
 		return
 	}
+
+	// Both failures that were not copied yet and records that were never
+	// delivered are lost. Canceled ones have been counted already.
 	n := q.dropFailed(func(f Failure) bool { return f.Offset < start && f.Body == "" }) + uint64(max(start-q.next, 0))
 	n -= q.dropTombstones(q.next, start)
 	q.next = max(q.next, start)
+
 	for i := range q.records {
 		if r := &q.records[i]; r.offset < start && r.status != leased && r.body == "" {
 			q.set(i, settled)
 			n++
 		}
 	}
+
 	q.Removed += n
 	s.result.Removed += n
 	q.tidy()

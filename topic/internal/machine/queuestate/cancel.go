@@ -57,17 +57,21 @@ func (s *step) cancel(q *Queue, op *Op) OpResult {
 		return OpResult{Err: ErrMalformed}
 	}
 	offset := op.Items[0].Offset
+
 	tombstones := 0
 	for _, other := range s.Queues {
 		tombstones += len(other.tombstones)
 	}
+
+	// A record on disk gets a tombstone only if the leader found it on this shelf, and it has not returned since.
 	onDisk := q.MayBeOnDisk(offset)
+	located := op.Wait != 0 && op.Token.Sequence == q.Shelf.ID && (Slot{op.Wait, offset}).Compare(q.Shelf.Cursor) > 0
 	switch i := q.find(offset); {
 	case i >= 0 && q.records[i].status == parking: // the store may have it already, and would return it
 		return OpResult{Err: errMoving}
 	case i >= 0:
 		q.set(i, settled)
-	case onDisk && (op.Wait == 0 || op.Token.Sequence != q.Shelf.ID || (Slot{op.Wait, offset}).Compare(q.Shelf.Cursor) <= 0):
+	case onDisk && !located:
 		return OpResult{Err: errMoving}
 	case !onDisk && (offset < q.next || offset >= s.entry.Next || q.hasTombstone(offset)):
 		return OpResult{Verdicts: []byte{Gone}}
@@ -76,6 +80,7 @@ func (s *step) cancel(q *Queue, op *Op) OpResult {
 	default:
 		q.tombstones = slices.Insert(q.tombstones, q.tombstonesBelow(offset), offset)
 	}
+
 	q.Canceled++
 	return OpResult{Verdicts: []byte{Valid}}
 }

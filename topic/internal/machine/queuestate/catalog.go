@@ -51,7 +51,7 @@ func (s *step) create(def Definition) (Token, error) {
 			s.update(q, def.Settings)
 		}
 		if q.Settings == def.Settings {
-			return q.ID, nil
+			return q.ID, nil // creating the same queue again succeeds
 		}
 		if q.Name == def.Name {
 			return Token{}, ErrExists
@@ -61,10 +61,12 @@ func (s *step) create(def Definition) (Token, error) {
 	if len(s.Queues) == MaxQueues {
 		return Token{}, ErrTooMany
 	}
+
 	s.Revision = s.issue()
 	def.ID = s.Revision
 	def.Generation = s.Revision
 	def.Channel = uint8(slices.Index(used[:], false))
+
 	q := &Queue{Definition: def}
 	s.restart(q)
 	s.Queues = append(s.Queues, q)
@@ -92,7 +94,7 @@ func (q *Queue) configure(to Settings) {
 
 func (s *step) sync(revision Token, catalog []Definition) error {
 	if revision.Compare(s.Revision) <= 0 {
-		return nil
+		return nil // a duplicate, or from a deposed leader of partition 0
 	}
 	for i := 1; i < len(catalog); i++ {
 		if catalog[i-1].ID.Compare(catalog[i].ID) >= 0 {

@@ -228,6 +228,7 @@ func readDefinition(d *codec.Decoder, f Format) (def Definition) {
 	for i := range def.Starts {
 		def.Starts[i] = ext.Mark{Epoch: d.Uvarint32(), Offset: ReadOffset(d)}
 	}
+
 	if f >= V2 {
 		def.RetryDelay = ReadMillis(d)
 		def.MaxRetryDelay = ReadMillis(d)
@@ -289,6 +290,7 @@ func (q *Queue) appendState(b []byte, format Format) []byte {
 			b = codec.AppendBool(b, r.expired)
 		}
 	}
+
 	b = codec.AppendUvarints(b, uint64(len(q.Failed)))
 	for _, f := range q.Failed {
 		b = codec.AppendBool(f.Mark.Append(codec.AppendUvarints(b, uint64(f.Offset), uint64(f.Attempts))), f.Rejected)
@@ -296,6 +298,7 @@ func (q *Queue) appendState(b []byte, format Format) []byte {
 			b = codec.AppendBytes(b, f.Cause)
 		}
 	}
+
 	if format >= V2 {
 		b = codec.AppendBytes(codec.AppendUvarints(b, q.Discarded), q.formerDeadLetter)
 	}
@@ -313,6 +316,7 @@ func Decode(data []byte) (ext.Machine, error) {
 	if len(data) == 0 {
 		return new(State), nil
 	}
+
 	d := codec.NewDecoder(data, ErrMalformed)
 	s := &State{
 		History:  once.ReadHistory(&d),
@@ -327,6 +331,7 @@ func Decode(data []byte) (ext.Machine, error) {
 	if s.Format >= V2 {
 		s.Wall = ReadMillis(&d)
 	}
+
 	if s.Format >= V2 && d.Len() > 0 {
 		if s.Parks = d.Uvarint(); s.Parks == 0 {
 			d.Failf("shelves without parks")

@@ -38,16 +38,20 @@ func (q *Queue) List(stage Stage, from, start, end storage.Offset, limit int) (a
 			all = append(all, e)
 		}
 	}
+
+	// The records that were never delivered have no entries in the state.
 	for o := max(q.next, from, start); stage == StageReady && o < end && len(all) < limit; o++ {
 		if !q.hasTombstone(o) {
 			all = append(all, Entry{Task: Task{Slot: Slot{Offset: o}}})
 		}
 	}
+
 	for _, f := range q.Failed {
 		if stage == StageFailed && f.Offset >= from {
 			all = append(all, Entry{Task{Slot{Offset: f.Offset}, f.Attempts, f.Body}, f.Cause})
 		}
 	}
+
 	slices.SortFunc(all, func(a, b Entry) int { return cmp.Compare(a.Offset, b.Offset) })
 	return all[:min(len(all), limit)]
 }

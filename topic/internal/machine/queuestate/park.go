@@ -221,6 +221,8 @@ func (q *Queue) parked(items []Item) {
 // resume returns to q as many of op's delayed records from disk as fit.
 func (s *step) resume(q *Queue, op *Op) {
 	shelf := &q.Shelf
+
+	// The tasks may be from before a replay. And while a record is parking, the cursor could pass its slot.
 	if op.Shelf != shelf.ID || shelf.ID == 0 || q.counts[parking] > 0 {
 		return
 	}
@@ -231,7 +233,7 @@ func (s *step) resume(q *Queue, op *Op) {
 	shelf.Next = op.Wait
 	for _, t := range op.Tasks {
 		if t.Compare(shelf.Cursor) <= 0 {
-			continue
+			continue // it has returned before
 		}
 
 		bytes -= len(t.Body) + BodyOverhead
@@ -268,15 +270,22 @@ func (s *step) replay(q *Queue) {
 	records := q.records
 	shelf := q.Shelf
 	tombstones := q.tombstones[:q.tombstonesBelow(s.start)]
+
 	s.restart(q)
-	if q.next > 0 || s.format < V2 {
+	fromBeginning := q.next == 0
+	if !fromBeginning || s.format < V2 {
 		return
 	}
 	q.next = s.start
+
+	// The shelf stays if it may have a record that the log has dropped. So do the
+	// tombstones of such records, or canceled jobs would return.
 	if shelf.Count > 0 && shelf.lowest < s.start {
 		q.Shelf = shelf
 		q.tombstones = tombstones
 	}
+
+	// For a record that has returned from disk, the body may be the only copy. Its attempts start over.
 	for _, r := range records {
 		if r.body != "" && r.offset < s.start {
 			q.records = append(q.records, record{offset: r.offset, body: r.body})

@@ -30,11 +30,13 @@ func (s *Schedule) Peek(q *Queue, start, end storage.Offset, n int) []Candidate 
 	if q.Paused {
 		return nil
 	}
+
 	first := max(q.next, start)
 	next := max(first, s.next)
 	end = first + min(end-first, storage.Offset(q.roomForNew()))
 	retries := s.retries(q, start, n)
 	all := make([]Candidate, min(n, len(retries)+int(max(end-next, 0))))
+
 	retry := s.retried
 	for i := range all {
 		if retry = len(retries) > 0 && (!retry || next >= end); retry {
@@ -57,6 +59,7 @@ func (q *Queue) body(offset storage.Offset) string { return q.records[q.find(off
 // retries returns the next n records to retry. If the current round has fewer, it adds the next
 // round.
 func (s *Schedule) retries(q *Queue, start storage.Offset, n int) []storage.Offset {
+	// Drop from the front of the round the records that can no longer be delivered.
 	valid := 0
 	seen := 0
 	for ; seen < len(s.round) && valid < n; seen++ {
@@ -68,6 +71,8 @@ func (s *Schedule) retries(q *Queue, start storage.Offset, n int) []storage.Offs
 	}
 	copy(s.round[seen-valid:], s.round[:valid])
 	s.round = s.round[seen-valid:]
+
+	// The next round has the ready records that are neither taken nor left in this one.
 	if valid < n && q.counts[ready] > valid+len(s.taken) {
 		left := slices.Sorted(slices.Values(s.round))
 		for i := range q.records {

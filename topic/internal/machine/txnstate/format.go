@@ -16,7 +16,7 @@ import (
 
 // Formats. A size in parentheses is in bytes, other numbers are uvarints, and names
 // and [lists] begin with their length. Items run to the end, by rising target and mark.
-// See package relay for marks and items, and groupstate for ranges.
+// See package copystate for marks and items, and groupstate for ranges.
 //
 //	state     version(1) | channel | opened | last mark | discarded mark | [session] | items
 //	session   id | nonce | sequence | group | name | fenced(1) | status(1) | mark
@@ -69,6 +69,7 @@ func DecodeRequest(b []byte) (Request, error) {
 		Mark:     copystate.ReadMark(&d),
 		Ranges:   groupstate.ReadRanges(&d),
 	}
+
 	if r.Op < OpOpen || r.Op > OpOffer {
 		d.Failf("operation %d", r.Op)
 	}

@@ -143,6 +143,7 @@ func (s *State) Apply(e ext.Entry, command []byte) (any, error) {
 	if err != nil {
 		return Response{}, err
 	}
+
 	at := copystate.Mark{Epoch: ext.EpochOf(e.Term), Sequence: uint64(e.Index)}
 	switch r.Op {
 	case OpOpen:
@@ -214,15 +215,16 @@ func (s *State) decide(at copystate.Mark, r *Request, groups *groupstate.State) 
 	if i == len(s.sessions) || s.sessions[i].id != r.Session || r.Sequence < s.sessions[i].sequence {
 		return Response{Status: Forgotten}
 	}
+
 	o := &s.sessions[i]
 	switch {
-	case r.Sequence == o.sequence:
+	case r.Sequence == o.sequence: // a retry gets the first result
 		return Response{Status: o.status, Mark: o.used}
 	case o.fenced:
 		o.status = Fenced
 	case r.Op == OpDecline || !s.Fits(r.Items):
 		o.status = Full
-	case !groups.Advance(o.group, r.Ranges):
+	case !groups.Advance(o.group, r.Ranges): // last of the checks, because it moves the offsets if it succeeds
 		o.status = Conflict
 	default:
 		o.status = OK
@@ -232,6 +234,7 @@ func (s *State) decide(at copystate.Mark, r *Request, groups *groupstate.State) 
 			s.push(item)
 		}
 	}
+
 	o.sequence = r.Sequence
 	o.used = at
 	return Response{Status: o.status, Mark: at}
@@ -253,11 +256,13 @@ func (s *State) settle(r *Request) {
 	if r.Mark.Compare(s.discarded) > 0 {
 		s.discarded = r.Mark
 	}
+
 	for _, through := range r.Items {
 		q := s.queues[through.To]
 		if q == nil {
 			continue
 		}
+
 		n := q.after(through.Mark)
 		freed := Size(q.items[:n]...)
 		q.items = slices.Delete(q.items, 0, n)
@@ -326,6 +331,7 @@ func (s *State) Progress(m copystate.Mark, only ...copystate.Item) Status {
 	if s.last.Compare(m) < 0 { // not applied on this replica yet
 		return Again
 	}
+
 	for to, q := range s.queues {
 		_, named := slices.BinarySearchFunc(only, to, func(it copystate.Item, to ext.Partition) int { return compareTargets(it.To, to) })
 		if len(only) > 0 && !named {
@@ -335,6 +341,8 @@ func (s *State) Progress(m copystate.Mark, only ...copystate.Item) Status {
 			return Again
 		}
 	}
+
+	// Only the highest discarded position is kept, so any transaction up to it may have lost output.
 	if m.Compare(s.discarded) <= 0 {
 		return Discarded
 	}
