@@ -24,6 +24,7 @@ func (c *call) detach(q *queue) *call {
 			r.Headers[j].Value = bytes.Clone(r.Headers[j].Value)
 		}
 	}
+
 	d.share = c.share
 	d.acked = len(d.records)
 	c.queue = q
@@ -46,6 +47,7 @@ func (q *queue) ackSyncedLocked(out []completion) []completion {
 			break
 		}
 		for i, c := range b.calls {
+			// A conditional call waits, because its condition is decided only at apply.
 			if c != nil && c.acked == 0 && c.condition == nil {
 				b.calls[i] = c.pool.get(nil, 0)
 				b.calls[i].acked = b.counts[i]
@@ -53,6 +55,7 @@ func (q *queue) ackSyncedLocked(out []completion) []completion {
 				out = append(out, completion{c, result{base: record.NoOffset}})
 			}
 		}
+
 		marks := b.after[:0] // markers of Flush stay, since Flush waits for the quorum
 		for _, e := range b.after {
 			if e.call.isMark() {

@@ -32,19 +32,24 @@ type claim struct {
 // acquire waits for n bytes until ctx or lifetime ends. An empty budget grants any size.
 func (b *budget) acquire(ctx, lifetime context.Context, n int) error {
 	b.mu.Lock()
+
+	// A request that fits still queues behind those that wait.
 	if len(b.mu.waiting) == 0 && b.fitsLocked(n) {
 		b.mu.used += n
 		b.mu.Unlock()
 		return nil
 	}
+
 	full := &record.BufferFullError{Size: n, Used: b.mu.used, Max: b.max}
 	if b.fail {
 		b.mu.Unlock()
 		return full
 	}
+
 	c := &claim{n, make(chan struct{})}
 	b.mu.waiting = append(b.mu.waiting, c)
 	b.mu.Unlock()
+
 	select {
 	case <-c.granted:
 		return nil
@@ -119,6 +124,7 @@ func (b *budget) empty(ctx, lifetime context.Context) error {
 		}
 		emptied := b.mu.emptied.Wait()
 		b.mu.Unlock()
+
 		select {
 		case <-emptied:
 		case <-ctx.Done():

@@ -75,6 +75,7 @@ func (q *queue) callBack() {
 			box.next++
 			q.callBackOne(e)
 		}
+
 		q.mu.Lock()
 		if len(q.mu.callbacks) == 0 {
 			q.mu.callingBack = false
@@ -83,6 +84,7 @@ func (q *queue) callBack() {
 			finished = true
 			return
 		}
+
 		spare := box.endings[:0]
 		if cap(spare) > maxSpare {
 			spare = nil

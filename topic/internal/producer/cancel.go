@@ -36,9 +36,10 @@ func (q *queue) cancelLocked(out []completion, ctx context.Context, c *call) []c
 		}
 		err = request.Wrap(fmt.Sprintf("the records for %v were sent but not acknowledged",
 			q.at()), q.withReasonLocked(raftlog.UnknownCause(ctx)))
-	default:
+	default: // it has its result already
 		return out
 	}
+
 	c.state = callEnded
 	return append(append(out, completion{c, result{record.NoOffset, err}}), passed...)
 }
@@ -85,6 +86,7 @@ func (q *queue) watchLocked(ctx context.Context, done <-chan struct{}, c *call) 
 		}
 		ws.by[done] = w
 	}
+
 	if ws.idle == w {
 		ws.idle = nil
 	}
@@ -104,6 +106,7 @@ func (q *queue) unwatchLocked(c *call) {
 	if w.calls > 0 || ws.by[w.done] != w { // its context has ended
 		return
 	}
+
 	ws.endIdle()
 	ws.idle = w
 	if q.mu.ended != nil {
@@ -130,6 +133,7 @@ func (q *queue) cancelAll(w *watch) {
 	if ws.by[w.done] == w { // a later call with this context needs a new watch
 		delete(ws.by, w.done)
 	}
+
 	var out []completion
 	for _, b := range q.mu.batches {
 		for _, c := range b.calls {
@@ -190,12 +194,15 @@ func (q *queue) withDiskFullLocked(err error) error {
 // rewritten by dropWithdrawnLocked before it is sent again.
 func (q *queue) withdrawLocked(c *call) bool {
 	inDoubt := slices.ContainsFunc(q.mu.batches, func(b *pendingBatch) bool { return b.inFlight || b.unknown })
+
+	// A batch that may have been appended must keep its records and sequence numbers, and so must those around it.
 	if inDoubt || !q.mu.recovering || !q.diskFullLocked() || (c.share != nil && c.share.inDoubt) {
 		if c.share != nil {
 			c.share.inDoubt = true
 		}
 		return false
 	}
+
 	b := c.batch
 	if b.withdrawn == nil {
 		b.withdrawn = make([]bool, len(b.calls))
@@ -213,9 +220,11 @@ func (q *queue) dropWithdrawnLocked(out []completion) []completion {
 	if !slices.ContainsFunc(q.mu.batches, func(b *pendingBatch) bool { return b.withdrawn != nil }) {
 		return out
 	}
+
 	if front := q.mu.batches[0]; front.numbered && q.mu.identity.id != 0 {
 		q.renumberLocked(front.first)
 	}
+
 	for _, b := range slices.Clone(q.mu.batches) {
 		switch {
 		case b.withdrawn == nil:
@@ -237,6 +246,7 @@ func (q *queue) reencode(b *pendingBatch) error {
 	records := builders.GetRecords()
 	defer builders.Put(builder)
 	defer builders.PutRecords(records)
+
 	old := batch.Of(b.data)
 	records.Reset(old)
 	for i, withdrawn := range b.withdrawn {
@@ -249,6 +259,7 @@ func (q *queue) reencode(b *pendingBatch) error {
 			b.counts[i] = 0
 		}
 	}
+
 	b.data = builder.Build(batch.Info{Incarnation: q.Incarnation, Codec: q.p.cfg.Codec, Producer: old.Producer()})
 	if q.queueKind != plainQueue {
 		b.data = withTerms(b.data, b.terms)

@@ -97,15 +97,18 @@ func (p *Producer) ProduceAndHold(
 	r record.Record,
 ) (_ storage.Offset, _ Hold, err error) {
 	c := p.calls.getOne(r)
+
 	if p.env.Trace != nil {
 		var end func(error)
 		ctx, end = p.traceProduce(ctx, topic, int(partition), c.records)
 		defer func() { end(err) }()
 	}
+
 	q, err := p.prepareTo(ctx, topic, partition, c.records)
 	if err != nil {
 		return record.NoOffset, Hold{}, request.Explain(ctx, err, "produce to %s/%d", topic, partition)
 	}
+
 	_, c.size = fitting(c.records, q.limit())
 	e, hold, led := p.sendAndHold(ctx, q, c)
 	if e.err != nil || !led {

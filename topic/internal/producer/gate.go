@@ -88,7 +88,7 @@ func (g *gate) expire() {
 		return
 	}
 	g.flying = 0
-	g.epoch = g.epoch + 1
+	g.epoch++
 	g.openLocked()
 }
 

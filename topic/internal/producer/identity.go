@@ -38,6 +38,7 @@ func (q *queue) identifyLocked() bool {
 		q.mu.awaitingID = true
 		return false
 	}
+
 	q.mu.identity = known
 	return true
 }
@@ -77,16 +78,19 @@ func (p *Producer) identify() {
 	}
 	last := p.mu.identity
 	p.mu.Unlock()
+
 	if !p.awaitTurn() {
 		return
 	}
 	defer func() { <-p.name.turn }()
+
 	for p.lifetime.Err() == nil {
 		next, err := p.allocate(last)
 		if err == nil {
 			p.identified(next)
 			return
 		}
+
 		var fenced *metastore.ProducerFencedError
 		if errors.As(err, &fenced) {
 			err = &record.FencedError{Producer: last.id, Epoch: last.epoch, Current: record.ProducerEpoch(fenced.Epoch)}
@@ -95,6 +99,7 @@ func (p *Producer) identify() {
 			p.fence(err)
 			return
 		}
+
 		p.expireWaiting(err)
 		b.Wait(p.lifetime, p.env.Clock, nil)
 	}
@@ -179,6 +184,7 @@ func (pool *Pool) rankLocked(p *Producer) {
 // allocate makes one request for the producer ID and epoch that follow last. The caller holds
 // p.name.turn.
 func (p *Producer) allocate(last identity) (identity, error) {
+	// A new epoch would fence the younger producer, which is to win.
 	if p.name.holder > p.rank {
 		return identity{}, &record.FencedError{Producer: p.name.held.id, Epoch: last.epoch, Current: p.name.held.epoch}
 	}
@@ -205,8 +211,9 @@ func (p *Producer) claim(ctx context.Context) error {
 	if err := p.refuses(ctx); err != nil || p.cfg.Name == "" {
 		return err
 	}
+
 	for {
-		changed := p.claimed.Wait()
+		changed := p.claimed.Wait() // before the state is read, so that no change is missed
 		p.mu.Lock()
 		held := p.mu.identity
 		err := p.mu.failed
@@ -214,6 +221,7 @@ func (p *Producer) claim(ctx context.Context) error {
 			p.requestIdentityLocked()
 		}
 		p.mu.Unlock()
+
 		if err != nil {
 			return err
 		}
@@ -221,6 +229,7 @@ func (p *Producer) claim(ctx context.Context) error {
 			p.fenceOlder(held)
 			return nil
 		}
+
 		select {
 		case <-changed:
 		case <-ctx.Done():
@@ -241,6 +250,7 @@ func (p *Producer) fenceOlder(held identity) {
 		}
 	}
 	p.pool.mu.RUnlock()
+
 	for _, other := range older {
 		other.mu.Lock()
 		epoch := other.mu.identity.epoch

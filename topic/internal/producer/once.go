@@ -34,7 +34,7 @@ type queueKey struct {
 	queueKind queueKind
 }
 
-// A message is the state of one ProduceOnce. See package dedup for the protocol.
+// A message is the state of one ProduceOnce. See package messageid for the protocol.
 type message struct {
 	record [1]record.Record
 	header [1]record.Header // backs the record's headers if it has no others
@@ -100,6 +100,7 @@ func (p *Producer) produceOnce(ctx context.Context, topic string, m *message) (a
 		if err != nil {
 			return at, err
 		}
+
 		unchanged := last != nil && last.topic.Incarnation == v.topic.Incarnation && last.topic.Config == v.topic.Config
 		switch window := v.topic.Config.DeduplicationWindow; {
 		case window == 0 && unchanged:
@@ -115,6 +116,7 @@ func (p *Producer) produceOnce(ctx context.Context, topic string, m *message) (a
 				return at, p.unlessReplaced(ctx, topic, v.topic.Incarnation, err)
 			}
 		}
+
 		if err := p.barrier(ctx); err != nil {
 			return at, err
 		}

@@ -121,6 +121,7 @@ func (p *Producer) ProduceIf(ctx context.Context, tp record.TopicPartition, next
 		ctx, end = p.traceProduce(ctx, tp.Topic, int(tp.Partition), records)
 		defer func() { end(err) }()
 	}
+
 	records = p.env.Propagator.Carry(ctx, tp.Topic, records)
 	_, size := fitting(records, math.MaxInt)
 	q, err := p.prepareTo(ctx, tp.Topic, tp.Partition, records)
@@ -138,6 +139,7 @@ func (p *Producer) ProduceIf(ctx context.Context, tp record.TopicPartition, next
 	if err != nil {
 		return request.Explain(ctx, err, "produce to %v", tp)
 	}
+
 	c := p.calls.get(records, size)
 	c.condition = &next
 	_, err = p.send(ctx, q, c)
@@ -158,6 +160,7 @@ func (p *Producer) awaitClauses(ctx context.Context) error {
 		if err == nil || limit.Err() != nil {
 			return err
 		}
+
 		select {
 		case <-changed:
 		case <-ctx.Done():
@@ -321,18 +324,21 @@ func murmur2(key []byte) uint32 {
 		m    = 0x5bd1e995
 		seed = 0x9747b28c
 	)
+
 	h := seed ^ uint32(len(key))
 	for ; len(key) >= 4; key = key[4:] {
 		k := binary.LittleEndian.Uint32(key) * m
 		k ^= k >> 24
 		h = h*m ^ k*m
 	}
+
 	if len(key) > 0 {
 		for i := len(key) - 1; i >= 0; i-- {
 			h ^= uint32(key[i]) << (8 * i)
 		}
 		h *= m
 	}
+
 	h ^= h >> 13
 	h *= m
 	return h ^ h>>15
@@ -346,6 +352,7 @@ func (p *Producer) produce(ctx context.Context, q *queue, records []record.Recor
 		if err != nil {
 			return nil, err
 		}
+
 		positions := make([]record.Position, n)
 		for i := range positions {
 			positions[i] = q.position(base, i)
@@ -403,12 +410,14 @@ func (p *Producer) sendAndHold(ctx context.Context, q *queue, c *call) (e result
 	if err := p.begin(ctx, q, c); err != nil {
 		return result{record.NoOffset, err}, Hold{}, false
 	}
+
 	select {
 	case e = <-c.ready:
 	case <-ctx.Done():
 		q.cancel(ctx, c)
 		e = <-c.ready
 	}
+
 	hold = Hold{c.cohort}
 	led = c.led
 	c.free()

@@ -150,6 +150,7 @@ func (pool *Pool) New(cfg Config) (*Producer, error) {
 	p.mu.callingBack = map[*queue]bool{}
 	p.mu.links = map[storage.NodeID]*link{}
 	p.gate.p = p
+
 	pool.mu.Lock()
 	defer pool.mu.Unlock()
 	if pool.mu.closed != nil {
@@ -186,6 +187,7 @@ func (p *Producer) flush(ctx context.Context) error {
 	for _, q := range queues {
 		q.mark(func() { passed <- struct{}{} })
 	}
+
 	for range queues {
 		select {
 		case <-passed:
@@ -201,14 +203,17 @@ func (p *Producer) Close(ctx context.Context) error {
 	if ctx == nil {
 		return request.Explain(ctx, record.ErrNoContext, "close a producer")
 	}
+
 	p.mu.Lock()
 	p.mu.closing = true
 	p.mu.Unlock()
+
 	err := p.buffer.empty(ctx, p.lifetime)
 	p.abort(record.ErrClosed)
 	if told := p.awaitCallbacks(ctx); told != nil {
 		return cmp.Or(err, told) // it stays in the pool, which waits for its callbacks
 	}
+
 	p.pool.mu.Lock()
 	defer p.pool.mu.Unlock()
 	delete(p.pool.mu.producers, p)

@@ -165,13 +165,16 @@ func (q *queue) scheduleLocked(out []completion, gated bool) []completion {
 	if q.mu.ended != nil || q.mu.recovering {
 		return out // all calls have failed, or recover will resume sending
 	}
+
 	out = q.passLocked(out)
-	if q.mu.due || (gated && q.mu.held) || q.fullLocked() || (len(q.mu.calls) == 0 && q.unsentLocked() == nil) {
+	empty := len(q.mu.calls) == 0 && q.unsentLocked() == nil
+	if q.mu.due || (gated && q.mu.held) || q.fullLocked() || empty {
 		return out
 	}
 	if gated && q.awaitsCohortLocked() {
 		return out
 	}
+
 	switch to := q.p.env.Router.Leader(q.Address, q.place); {
 	case gated && to.Sure && q.p.gate.hold(q):
 		q.mu.held = true
@@ -372,6 +375,7 @@ func (q *queue) inPlaceSizeLocked() int {
 	if codec := q.p.cfg.Codec; (codec != record.CodecNone && codec != record.CodecAuto) || q.queueKind != plainQueue {
 		return 0
 	}
+
 	size := 0
 	count := 0
 	for _, c := range q.mu.calls {
@@ -381,12 +385,13 @@ func (q *queue) inPlaceSizeLocked() int {
 		if c.condition != nil || (size > 0 && size+c.size > q.limit()) {
 			break
 		}
-		size = size + c.size
-		count = count + len(c.records)
+		size += c.size
+		count += len(c.records)
 		if c.share != nil {
 			break
 		}
 	}
+
 	if size < 10*wire.RecordOverhead*count {
 		return 0
 	}
@@ -416,6 +421,7 @@ func (q *queue) numberLocked(b *pendingBatch) {
 	if b.numbered {
 		return
 	}
+
 	b.first = q.mu.next
 	b.numbered = true
 	q.mu.next += record.Sequence(b.count)
@@ -428,6 +434,7 @@ func (q *queue) sendLocal(b *pendingBatch, r LocalLeader) error {
 	if err := r.Refuses(); err != nil {
 		return err
 	}
+
 	b.handedOff = true
 	_, end := q.p.env.Trace.Begin(b.values, q.operation(request.OpCommit, b, q.p.env.Node))
 	call := partition.Waiter{Done: func(a partition.Ack) {
@@ -438,6 +445,7 @@ func (q *queue) sendLocal(b *pendingBatch, r LocalLeader) error {
 	if q.p.cfg.Acks == record.AcksLeader {
 		call.Synced = func() { q.p.spawn(func() { q.synced(b) }) } // the raft loop must not wait for the queue
 	}
+
 	err := r.Append(batch.Of(b.data), call)
 	if err != nil {
 		end(err)
@@ -464,6 +472,7 @@ func (q *queue) complete(b *pendingBatch, base storage.Offset, err error) {
 		q.mu.Unlock()
 		return
 	}
+
 	out := q.completeLocked(nil, b, base, err)
 	q.unlock(q.pumpSoonLocked(q.gatherLocked(q.ackSyncedLocked(out))))
 	if _, fenced := errors.AsType[*record.FencedError](err); fenced {
@@ -526,11 +535,14 @@ func (q *queue) removeLocked(out []completion, b *pendingBatch, base storage.Off
 	if err != nil {
 		out = q.abandonLocked(out, i, err)
 	}
+
 	q.mu.batches = slices.Delete(q.mu.batches, i, i+1)
 	q.p.buffer.release(b.size)
 	if i == 0 {
 		return b.end(out, base, q.annotate(err))
 	}
+
+	// An earlier batch is still pending. Callbacks wait for it, to keep their order; blocking callers need not.
 	before := q.mu.batches[i-1]
 	for _, e := range b.end(nil, base, q.annotate(err)) {
 		if !e.call.async {
@@ -544,9 +556,11 @@ func (q *queue) removeLocked(out []completion, b *pendingBatch, base storage.Off
 
 // end ends the batch's remaining calls, with err or with offsets from base.
 func (b *pendingBatch) end(out []completion, base storage.Offset, err error) []completion {
+	// A later refusal says nothing about an earlier attempt whose outcome is unknown.
 	if err != nil && b.unknown && !errors.Is(err, raftlog.ErrOutcomeUnknown) {
 		err = raftlog.Unknown(wire.WithoutOutcome(request.Wrap("the records may have been appended", err)))
 	}
+
 	out = slices.Grow(out, len(b.calls)+len(b.after))
 	for i, c := range b.calls {
 		if c != nil {
@@ -557,8 +571,9 @@ func (b *pendingBatch) end(out []completion, base storage.Offset, err error) []c
 			}
 			out = append(out, completion{c, e})
 		}
-		base += storage.Offset(b.counts[i])
+		base += storage.Offset(b.counts[i]) // the records of a canceled call have offsets too
 	}
+
 	out = append(out, b.after...)
 	b.calls = nil
 	b.after = nil
@@ -582,12 +597,14 @@ func (q *queue) unlock(out []completion) {
 			waiting = append(waiting, e)
 		}
 	}
+
 	if len(q.mu.callbacks) > 0 && !q.mu.callingBack {
 		q.mu.callingBack = true
 		q.p.trackCallbacks(q, true)
 		go q.callBack()
 	}
 	q.mu.Unlock() // asynchronous calls may be reused from here on
+
 	for _, e := range waiting {
 		e.call.ready <- e.result
 	}

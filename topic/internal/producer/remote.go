@@ -38,6 +38,8 @@ func (q *queue) sendRemote(b *pendingBatch, to Target) {
 		q.linkLocked(to.Node).send(attempt{queue: q, batch: b, data: b.data, term: to.Term, timeout: timeout})
 		return
 	}
+
+	// Before forward requests, each batch is a request of its own.
 	req := wire.EncodeProduce(q.Address, to.Term, b.data)
 	op := q.operation(request.OpForward, b, to.Node)
 	q.p.spawn(func() {
@@ -75,6 +77,7 @@ func (q *queue) callLeader(values context.Context, to Target, req []byte, timeou
 	if q.p.cfg.Anonymous {
 		return q.p.env.Router.Call(lifetime, to.Node, wire.MethodProduce, req)
 	}
+
 	ctx, cancel := context.WithCancelCause(lifetime)
 	var watch sync.WaitGroup
 	watch.Go(func() { q.watchLeader(ctx, cancel, to, timeout) })
@@ -89,6 +92,7 @@ func (q *queue) callLeader(values context.Context, to Target, req []byte, timeou
 func (q *queue) watchLeader(ctx context.Context, giveUp context.CancelCauseFunc, to Target, timeout time.Duration) {
 	timer := q.p.env.Clock.NewTimer(timeout)
 	defer timer.Stop()
+
 	for {
 		var changed <-chan struct{}
 		expired := timer.C()
@@ -100,6 +104,7 @@ func (q *queue) watchLeader(ctx context.Context, giveUp context.CancelCauseFunc,
 				return
 			}
 		}
+
 		select {
 		case <-changed:
 		case <-expired:
@@ -182,6 +187,7 @@ func (k *link) dispatch() {
 		last = k.newExchange(attempts[:n])
 		attempts = attempts[n:]
 	}
+
 	k.mu.Lock()
 	k.mu.running = false
 	k.startLocked()
@@ -198,6 +204,7 @@ func (k *link) gather() []attempt {
 	k.mu.due = nil
 	k.mu.attempts = slices.Grow(k.mu.attempts, len(due))
 	k.mu.Unlock()
+
 	for _, q := range due {
 		if q.hasLargeBatch() {
 			q.turn() // compresses in parallel
@@ -205,6 +212,7 @@ func (k *link) gather() []attempt {
 			q.pump()
 		}
 	}
+
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	attempts := k.mu.attempts
@@ -305,6 +313,7 @@ func (x *exchange) begin() (context.Context, []byte) {
 		ReportSyncs: p.cfg.Acks == record.AcksLeader,
 		Batches:     make([]forward.Batch, len(x.attempts)),
 	}
+
 	for i := range x.attempts {
 		a := &x.attempts[i]
 		r.Batches[i] = forward.Batch{Address: a.queue.Address, Term: a.term, Data: a.data}
@@ -315,6 +324,7 @@ func (x *exchange) begin() (context.Context, []byte) {
 		}
 	}
 	env.Stats.Forwarded.Add(uint64(len(x.attempts)))
+
 	ctx, x.cancel = context.WithCancelCause(ctx)
 	if !p.cfg.Anonymous { // an anonymous producer cannot resend, so it waits for the response
 		x.mu.Lock()
@@ -334,10 +344,12 @@ func (x *exchange) call(ctx context.Context, method string, request []byte) erro
 	if err != nil {
 		return err
 	}
+
 	results, err := forward.DecodeResults(response, len(x.attempts))
 	if err != nil {
 		return err
 	}
+
 	for _, r := range results {
 		switch a := &x.attempts[r.Index]; {
 		case a.finished:
@@ -364,6 +376,7 @@ func (x *exchange) finish(a *attempt, base storage.Offset, err error) {
 	if a.finished {
 		return
 	}
+
 	x.mu.Lock()
 	b := a.batch
 	a.finished = true
@@ -374,6 +387,7 @@ func (x *exchange) finish(a *attempt, base storage.Offset, err error) {
 		x.timer.Stop()
 	}
 	x.mu.Unlock()
+
 	a.endTrace(err)
 	a.queue.completeRemote(x.link.node, b, base, err)
 }
@@ -388,12 +402,14 @@ func (x *exchange) watch() {
 	if x.open == 0 {
 		return
 	}
+
 	if x.suspect != nil {
 		if cause := x.staleLocked(x.suspect); cause != nil {
 			x.cancel(cause)
 			return
 		}
 	}
+
 	x.suspect = nil
 	for i := 0; i < len(x.attempts) && x.suspect == nil; i++ {
 		if a := &x.attempts[i]; x.staleLocked(a) != nil {

@@ -38,6 +38,7 @@ func (q *queue) failedLocked(out []completion, b *pendingBatch, err error) []com
 		return q.failedMessagesLocked(out, b, err)
 
 	case q.p.cfg.Anonymous:
+		// Without sequence numbers, a resend after an unknown outcome could append the batch twice.
 		if outcome != raftlog.OutcomeRetry {
 			return q.removeLocked(out, b, record.NoOffset, err)
 		}
@@ -102,16 +103,21 @@ func (q *queue) recover() {
 		pause := q.pauseLocked()
 		tried := q.mu.to
 		q.mu.Unlock()
+
 		q.backOff(pause, tried)
+
 		q.mu.Lock()
 		if q.mu.ended != nil || q.p.lifetime.Err() != nil {
 			q.mu.running = false
 			q.mu.Unlock()
 			return
 		}
+
 		out := q.settleLocked(nil)
 		q.mu.recovering = false
 		out = q.pumpLocked(out)
+
+		// If sending failed at once, no response will start another recovery, so this one goes on.
 		done := !q.mu.recovering || q.mu.inFlight > 0
 		if done {
 			q.mu.running = false
@@ -152,6 +158,7 @@ func (q *queue) backOff(d time.Duration, tried Target) {
 // batches.
 func (q *queue) settleLocked(out []completion) []completion {
 	if q.mu.renew {
+		// Under a new identity, the partition would not recognize a batch that it has already appended.
 		for i := 0; i < len(q.mu.batches); {
 			if b := q.mu.batches[i]; b.unknown || b.abandoned != nil {
 				out = q.removeLocked(out, b, record.NoOffset, cmp.Or(b.abandoned, q.mu.last))
@@ -163,6 +170,7 @@ func (q *queue) settleLocked(out []completion) []completion {
 		q.mu.renew = false
 		q.mu.identity.used = true
 	}
+
 	if q.queueKind == writeQueue {
 		out = q.giveUpMessagesLocked(out)
 	}
@@ -187,6 +195,7 @@ func (q *queue) expireLocked(out []completion) []completion {
 	if q.advancedSinceLocked(limit) {
 		return out
 	}
+
 	err := q.notTakenLocked(nil)
 	out = q.expireFlightLocked(out, limit, err)
 	for _, c := range q.mu.calls {
@@ -228,6 +237,7 @@ func (q *queue) expireFlightLocked(out []completion, limit time.Time, err error)
 	if len(q.mu.batches) == 0 || !q.mu.batches[0].since.Before(limit) {
 		return out
 	}
+
 	first := q.mu.next
 	if b := q.mu.batches[0]; b.numbered { // otherwise numbering already restarts at next
 		first = b.first
@@ -235,6 +245,8 @@ func (q *queue) expireFlightLocked(out []completion, limit time.Time, err error)
 	for len(q.mu.batches) > 0 && (q.mu.batches[0].since.Before(limit) || q.mu.batches[0].abandoned != nil) {
 		out = q.removeLocked(out, q.mu.batches[0], record.NoOffset, err)
 	}
+
+	// The remaining batches take over the sequence numbers of the expired ones.
 	if q.mu.identity.id != 0 {
 		q.renumberLocked(first)
 	}
@@ -275,6 +287,7 @@ func (q *queue) notTakenLocked(end error) error {
 	default:
 		end = raftlog.Retry(request.WithReason(end, last))
 	}
+
 	if q.mu.awaitingID {
 		return raftlog.Retry(request.Wrap(fmt.Sprintf("the records for %v are waiting for the producer's identity",
 			q.at()), wire.WithoutOutcome(end)))
@@ -303,6 +316,8 @@ func (q *queue) fail(err error) {
 func (q *queue) endLocked(out []completion, err error) []completion {
 	err = q.annotate(err)
 	q.mu.ended = err
+
+	// A batch in flight may still be appended, so its outcome is unknown. The waiting calls were never sent.
 	for _, b := range q.mu.batches {
 		if b.inFlight {
 			b.ticket.leave()
@@ -314,6 +329,7 @@ func (q *queue) endLocked(out []completion, err error) []completion {
 		q.p.buffer.release(b.size)
 		out = b.end(out, record.NoOffset, e)
 	}
+
 	for _, c := range q.mu.calls {
 		if c == nil {
 			continue
@@ -322,6 +338,7 @@ func (q *queue) endLocked(out []completion, err error) []completion {
 		q.p.buffer.release(c.size)
 		out = append(out, completion{c, result{record.NoOffset, notSent(err)}})
 	}
+
 	q.mu.batches = nil
 	q.mu.calls = nil
 	q.mu.watches.endIdle()

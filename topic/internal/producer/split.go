@@ -168,6 +168,7 @@ func (q *queue) abandonLocked(out []completion, i int, err error) []completion {
 	if sh == nil {
 		return out
 	}
+
 	err = notSent(q.annotate(err))
 	for _, b := range q.mu.batches[i+1:] {
 		if b.share == sh {

@@ -39,6 +39,7 @@ func (p *Producer) view(ctx context.Context, name string) (*topicView, error) {
 	if v != nil && v.fresh() {
 		return v, nil
 	}
+
 	ctx, cancel := request.Bind(ctx, p.env.Life)
 	defer cancel()
 	v, err := p.lookUp(ctx, name, v)
@@ -50,11 +51,14 @@ func (p *Producer) lookUp(ctx context.Context, name string, v *topicView) (*topi
 	if err := p.env.Topics.AwaitCaughtUp(ctx); err != nil {
 		return nil, err
 	}
+
+	// A partition has reported a deletion that the local metadata may not show yet.
 	if v != nil && v.suspect.Load() {
 		if err := p.env.Topics.Barrier(ctx); err != nil {
 			return nil, err
 		}
 	}
+
 	for {
 		t, err := p.env.Topics.Active(ctx, name)
 		if err != nil {
@@ -65,6 +69,7 @@ func (p *Producer) lookUp(ctx context.Context, name string, v *topicView) (*topi
 			}
 			return nil, err
 		}
+
 		if now, ok := p.cacheTopic(t); ok {
 			return now, nil
 		}
@@ -176,11 +181,14 @@ func (p *Producer) queueFor(v *topicView, partition uint32) *queue {
 func (p *Producer) openQueue(v *topicView, partition uint32, kind queueKind) *queue {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	at := wire.Address{Incarnation: v.topic.Incarnation, Partition: partition}
 	q := p.mu.queues[queueKey{at, kind}]
 	if q == nil {
 		q = newQueue(p, v, partition)
 		q.queueKind = kind
+
+		// A queue that opens now has missed the failure of the others, so it starts out ended.
 		switch {
 		case p.mu.failed != nil:
 			q.mu.ended = p.mu.failed

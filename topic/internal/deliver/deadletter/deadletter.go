@@ -75,10 +75,12 @@ func New(r record.Record, from Origin, limit int) record.Record {
 			letter.Headers = append(letter.Headers, record.Header{Key: key, Value: []byte(value)})
 		}
 	}
+
 	reason := "exhausted"
 	if from.Rejected {
 		reason = "rejected"
 	}
+
 	add(Topic, from.Topic)
 	add(Queue, from.Queue)
 	add(Group, from.Group)
@@ -87,6 +89,7 @@ func New(r record.Record, from Origin, limit int) record.Record {
 	add(Attempts, fmt.Sprint(from.Attempts))
 	add(Reason, reason)
 	add(Error, from.Cause)
+
 	if letter.Size() > limit {
 		return r
 	}

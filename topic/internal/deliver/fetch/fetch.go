@@ -169,6 +169,7 @@ func (r *run) begin(ctx context.Context) (err error) {
 	r.at = r.From
 	r.fresh = r.From.IsOldest()
 	r.at.Offset = max(r.at.Offset, 0)
+
 	err = request.Retrier{Clock: r.source.Env().Clock, Again: request.Transient}.Do(ctx, func() (err error) {
 		r.at, err = Resume(ctx, r.source, r.Partition(), r.at)
 		return err
@@ -176,6 +177,7 @@ func (r *run) begin(ctx context.Context) (err error) {
 	if err != nil || (r.Bounded == nil && !r.fresh) {
 		return err
 	}
+
 	start, end, err := r.log.Bounds(ctx)
 	if err != nil {
 		return err
@@ -232,6 +234,8 @@ func (r *run) read(ctx context.Context, node storage.NodeID) error {
 	_, size := r.gate(node)
 	from := r.at.Offset
 	got, err := r.log.Read(ctx, node, r.at, max(min(size, r.limit), minRead))
+
+	// A stream that began at the oldest record has missed nothing, so it reports no skip.
 	if out, ok := errors.AsType[*topic.OutOfRangeError](err); ok && out.Start > from && (r.fresh || r.SkipRemoved) {
 		r.at.Offset = out.Start
 		if !r.fresh {
@@ -242,6 +246,7 @@ func (r *run) read(ctx context.Context, node storage.NodeID) error {
 		}
 		return nil
 	}
+
 	if errors.Is(err, topic.ErrMissedDelete) && r.SkipRemoved {
 		r.source.Env().Logger.Warn("reader skipped removed tombstones", zap.Stringer("partition", r.Name()))
 		r.at.Guard = 0
@@ -250,6 +255,7 @@ func (r *run) read(ctx context.Context, node storage.NodeID) error {
 	if err != nil {
 		return err
 	}
+
 	r.end = max(r.end, got.Clean) // read on, or a key whose latest record is after the end would be missing
 	r.at = got.Next
 	r.fresh = false

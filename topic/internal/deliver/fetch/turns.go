@@ -75,12 +75,14 @@ func (f *Fetcher) Next(r *topic.Record) (Step, bool) {
 			return Step{}, false
 		}
 	}
+
 	w := pb.walker
 	if w.next(r) {
 		f.turn.records++
 		f.turn.bytes += r.Size()
 		return Step{Stream: pb.stream, At: w.at, IsRecord: true, Stamp: w.stamp}, true
 	}
+
 	step := Step{Stream: pb.stream, At: w.to, Skipped: w.skipped, Last: w.last, Err: w.err}
 	f.finish(pb)
 	return step, true
@@ -141,17 +143,17 @@ func (f *Fetcher) rotate() *partitionBuffer {
 func (f *Fetcher) yieldLocked(pb *partitionBuffer) bool {
 	unpacked := pb.walker.unpacked()
 	switch {
-	case len(f.mu.line) == 0:
+	case len(f.mu.line) == 0: // no other partition waits
 		f.turn = turn{began: clock.System().Now()}
 		return false
-	case f.mu.bytes+unpacked-pb.unpacked <= f.budget():
+	case f.mu.bytes+unpacked-pb.unpacked <= f.budget(): // the rest fits the budget
 		f.resizeLocked(pb, unpacked-pb.unpacked)
 		pb.unpacked = unpacked
 		f.enqueueLocked(pb)
 	case !f.turn.late():
 		f.turn = turn{began: f.turn.began, overtime: f.turn.overtime + f.turn.bytes}
 		return false
-	default:
+	default: // drop the rest, and read it again later
 		pb.stop()
 		f.resizeLocked(pb, -pb.size)
 		r := f.newRun(pb.parent, pb.stream)
@@ -170,13 +172,15 @@ func (f *Fetcher) finish(pb *partitionBuffer) {
 	if pb.walker.last {
 		pb.stop()
 	}
+
 	pb.walker.reset(chunk{})
 	f.current = nil
 	f.spare = pb.walker
 	pb.walker = nil
 	if pb.lifetime.Err() != nil {
-		return
+		return // remove frees what is left
 	}
+
 	f.resizeLocked(pb, -len(pb.chunks[0].batches)-pb.unpacked)
 	pb.chunks[0] = chunk{}
 	pb.unpacked = 0
@@ -207,6 +211,7 @@ func (f *Fetcher) push(pb *partitionBuffer, c chunk, end storage.Offset) {
 	if pb.lifetime.Err() != nil {
 		return
 	}
+
 	pb.chunks = append(pb.chunks, c)
 	pb.end = end
 	f.resizeLocked(pb, len(c.batches))

@@ -42,6 +42,7 @@ func (w *walker) reset(c chunk) {
 func (w *walker) next(r *topic.Record) bool {
 	for w.err == nil {
 		if w.inBatch && w.records.Next() {
+			// The first and last batch may reach beyond the chunk.
 			if offset := w.records.Offset(); offset >= w.from && offset < w.to.Offset {
 				w.copyRecord(r)
 				w.at.Offset = offset + 1
@@ -49,11 +50,13 @@ func (w *walker) next(r *topic.Record) bool {
 			}
 			continue
 		}
+
 		if w.inBatch {
 			w.inBatch = false
 			w.err = w.records.Err()
 			continue
 		}
+
 		if len(w.batches) == 0 {
 			break
 		}

@@ -21,6 +21,7 @@ func (s *Spool) erase(late *problem.Tracker) {
 			err = s.remove(old[i])
 		}
 	}
+
 	if err != nil {
 		late.Fail(problem.Subject{}, fmt.Errorf("the files of accepted records cannot be replaced: %w", err))
 	} else {

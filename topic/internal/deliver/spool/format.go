@@ -19,7 +19,7 @@ import (
 //	     1    4  n        size of the items
 //	     5    4  CRC-32C of the items
 //	     9    4  CRC-32C of the above, seeded with the segment's number plus the frame's offset
-//	    13    n  items    see relay.Item; one without a batch settles its target through its mark
+//	    13    n  items    see copystate.Item; one without a batch settles its target through its mark
 const (
 	version     = 1
 	frameHeader = 13
@@ -50,11 +50,13 @@ func encodeFrame(number uint64, offset int, items []copystate.Item) (frame []byt
 	for i := range items {
 		size += len(items[i].Batch) + diskOverhead
 	}
+
 	frame = make([]byte, frameHeader, size)
 	for _, item := range items {
 		frame = item.Append(frame)
 		places = append(places, placed{item, offset + len(frame) - len(item.Batch)})
 	}
+
 	frame[0] = version
 	binary.LittleEndian.PutUint32(frame[1:], uint32(len(frame)-frameHeader))
 	binary.LittleEndian.PutUint32(frame[5:], codec.Checksum(frame[frameHeader:]))
@@ -92,6 +94,8 @@ type contents struct {
 func decodeSegment(number uint64, data []byte) (c contents, err error) {
 	for at := 0; at < len(data); {
 		body := frameAt(number, data, at)
+
+		// A corrupt header gives no length, so the next frame is searched for byte by byte.
 		if body == nil {
 			c.torn = c.torn || data[at] != 0
 			at++
@@ -100,9 +104,11 @@ func decodeSegment(number uint64, data []byte) (c contents, err error) {
 		if data[at] != version {
 			return c, fmt.Errorf("%w: version %d, want %d", errFormat, data[at], version)
 		}
+
 		c.gaps = c.gaps || at != c.end
 		c.torn = false
 		c.end = at + frameHeader + len(body)
+
 		for d := codec.NewDecoder(body, errFormat); d.Len() > 0; {
 			item := copystate.ReadItem(&d)
 			if d.Failed() {

@@ -32,6 +32,7 @@ func Open(cfg Config) (*Spool, error) {
 	if err := s.list(); err != nil {
 		return nil, err
 	}
+
 	found := map[ext.Partition][]ref{}
 	settled := map[ext.Partition]uint64{}
 	for i, seg := range s.writer.segments {
@@ -48,6 +49,7 @@ func Open(cfg Config) (*Spool, error) {
 			}
 		}
 	}
+
 	for to, refs := range found {
 		slices.SortFunc(refs, func(a, b ref) int {
 			return cmp.Or(cmp.Compare(a.sequence, b.sequence), cmp.Compare(a.segment.number, b.segment.number))
@@ -78,8 +80,11 @@ func (s *Spool) list() error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+
+	// A new spool gets a random stream. Existing segments keep theirs, by which the targets recognize duplicates.
 	binary.LittleEndian.PutUint64(s.stream[:], s.cfg.Rand())
 	binary.LittleEndian.PutUint64(s.stream[8:], s.cfg.Rand())
+
 	slices.Sort(names)
 	for _, name := range names {
 		switch stream, number, ok := parseName(name); {
@@ -108,19 +113,25 @@ func (s *Spool) recover(seg *segment, last bool) ([]placed, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	c, err := decodeSegment(seg.number, data)
 	if err != nil {
 		return nil, err
 	}
+
+	// A crash can tear only the last frame of the last segment. Anything else is the loss of synced data.
 	seg.size = c.end
 	seg.corrupt = c.gaps || (c.torn && !last)
 	if seg.corrupt {
 		s.corrupt++
 		s.cfg.Logger.Error("corrupt ingress file; undelivered records in its damaged part are lost", zap.String("file", seg.path))
 	}
+
 	if !last {
 		return c.items, nil
 	}
+
+	// The torn write must go, or it would count as corruption once another segment follows.
 	if c.torn {
 		s.cfg.Logger.Warn("dropping an incomplete write", zap.String("file", seg.path), zap.Int("offset", c.end))
 		err = s.cfg.FS.Truncate(seg.path, int64(c.end))
@@ -136,6 +147,7 @@ func (s *Spool) read(to ext.Partition, refs []ref) (items []copystate.Item, err 
 		if err != nil {
 			return nil, err
 		}
+
 		for i := len(items); err == nil && i < len(refs) && refs[i].segment == seg; i++ {
 			r := refs[i]
 			batch := make([]byte, refs[i].size)
@@ -146,6 +158,7 @@ func (s *Spool) read(to ext.Partition, refs []ref) (items []copystate.Item, err 
 			}
 			items = append(items, copystate.Item{To: to, Mark: copystate.Mark{Sequence: r.sequence}, Batch: batch})
 		}
+
 		if err = errors.Join(err, f.Close()); err != nil {
 			return nil, fmt.Errorf("%s: %w", seg.path, err)
 		}

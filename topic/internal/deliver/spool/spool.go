@@ -188,6 +188,7 @@ func (s *Spool) Oldest(to ext.Partition, maxBytes int) (copystate.Stream, []copy
 		}
 	}
 	s.mu.Unlock()
+
 	items, err := s.read(to, refs)
 	return copystate.Stream{Source: ext.Partition{Incarnation: s.stream}}, items, err
 }
@@ -196,16 +197,20 @@ func (s *Spool) Oldest(to ext.Partition, maxBytes int) (copystate.Stream, []copy
 func (s *Spool) Settle(to ext.Partition, through copystate.Mark, discarded bool) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
+	// Such a target takes new items for duplicates, so settling them would lose them.
 	if through.Sequence > s.mu.issued {
 		return fmt.Errorf("the target has sequence %d but %s ends at %d: the directory and the clock were set back",
 			through.Sequence, s.cfg.Dir, s.mu.issued)
 	}
+
 	for q := s.mu.queues[to]; q != nil && len(q.refs) > 0 && q.refs[0].sequence <= through.Sequence; q.refs = q.refs[1:] {
 		s.chargeLocked(to, int(q.refs[0].count(-1).size), -1)
 		if q.refs[0].sequence <= s.opened {
 			s.mu.inherited -= int64(q.refs[0].size) + limitOverhead
 		}
 	}
+
 	s.mu.progress[to] = through.Sequence
 	if discarded {
 		s.mu.discarded = max(s.mu.discarded, through.Sequence)
@@ -227,6 +232,7 @@ func (s *Spool) Wait(ctx, lifetime context.Context, targets []ext.Partition, thr
 		settled := s.settled.Wait()
 		discarded := through <= s.mu.discarded
 		s.mu.Unlock()
+
 		if len(targets) == 0 {
 			return discarded, nil
 		}

@@ -98,6 +98,7 @@ func (s *Spool) take() (writes []*Write, items []copystate.Item) {
 		}
 	}
 	s.mu.pending = slices.Delete(s.mu.pending, 0, len(writes))
+
 	for to, sequence := range s.mu.progress {
 		items = append(items, copystate.Item{To: to, Mark: copystate.Mark{Sequence: sequence}})
 	}
@@ -109,7 +110,8 @@ func (s *Spool) take() (writes []*Write, items []copystate.Item) {
 func (s *Spool) flush() {
 	writes, items := s.take()
 	refs, err := s.write(items)
-	items = slices.DeleteFunc(items, func(it copystate.Item) bool { return len(it.Batch) == 0 })
+	items = slices.DeleteFunc(items, func(it copystate.Item) bool { return len(it.Batch) == 0 }) // progress has no place in the queues
+
 	s.mu.Lock()
 	for i, item := range items {
 		q := s.mu.queues[item.To]
@@ -120,6 +122,7 @@ func (s *Spool) flush() {
 		}
 	}
 	s.mu.Unlock()
+
 	for i := 0; err == nil && i < len(items); i++ {
 		s.cfg.OnAppend(items[i].To)
 	}
@@ -170,10 +173,12 @@ func (s *Spool) roll() (err error) {
 	if w.file != nil {
 		_ = w.file.Close() // it is synced
 	}
+
 	s.mu.Lock()
 	s.mu.issued++
 	seg := &segment{number: s.mu.issued, path: s.cfg.FS.PathJoin(s.cfg.Dir, segmentName(s.stream, s.mu.issued))}
 	s.mu.Unlock()
+
 	if w.file, err = Create(s.cfg.FS, seg.path); err == nil {
 		w.segments = append(w.segments, seg)
 		w.filled = 0
@@ -213,6 +218,7 @@ func (s *Spool) clean() {
 			s.cfg.Logger.Debug("cannot remove an ingress file", zap.String("file", seg.path), zap.Error(err))
 			return
 		}
+
 		s.mu.Lock()
 		busy := len(s.mu.pending) > 0
 		s.mu.Unlock()
@@ -233,6 +239,7 @@ func (s *Spool) remove(seg *segment) error {
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
+
 	s.writer.segments = slices.DeleteFunc(s.writer.segments, func(o *segment) bool { return o == seg })
 	return nil
 }
@@ -251,6 +258,8 @@ func (s *Spool) victim() (victim *segment) {
 			victim = seg
 		}
 	}
+
+	// Moving items costs a write, so it waits until the delivered bytes exceed the others by two segments.
 	if victim != nil && victim.live > 0 && excess < 0 {
 		return nil
 	}

@@ -71,6 +71,7 @@ func (r *Request) Encode() []byte {
 		head[len(head)-1] = 1
 	}
 	head = binary.AppendUvarint(head, uint64(len(r.Batches)))
+
 	parts := make([][]byte, 1+len(r.Batches))
 	for i, b := range r.Batches {
 		head = append(head, b.Incarnation[:]...)
@@ -92,6 +93,7 @@ func DecodeRequest(data []byte) (Request, error) {
 	if len(r.Batches) == 0 {
 		d.Failf("no batches")
 	}
+
 	lengths := make([]uint64, len(r.Batches))
 	for i := range r.Batches {
 		b := &r.Batches[i]
@@ -100,6 +102,7 @@ func DecodeRequest(data []byte) (Request, error) {
 		b.Term = storage.Term(d.Uvarint())
 		lengths[i] = d.Uvarint()
 	}
+
 	for i, n := range lengths {
 		r.Batches[i].Data = d.Take(n)
 	}
@@ -156,6 +159,7 @@ func DecodeResults(data []byte, n int) ([]Result, error) {
 	if len(results) == 0 {
 		d.Failf("no results")
 	}
+
 	for i := range results {
 		r := &results[i]
 		r.Index = int(d.UvarintMax(uint64(n - 1)))

@@ -98,6 +98,7 @@ func (s *Server) Forward(ctx context.Context, from raftlog.NodeID, data []byte) 
 		results:     make([]Result, 0, len(r.Batches)),
 		open:        len(r.Batches),
 	}
+
 	s.awaitSubmitted(r.After)
 	for i, b := range r.Batches {
 		if len(b.Data) < len(data)/2 {
@@ -159,6 +160,7 @@ func (s *Server) awaitResults(ctx context.Context, j *job) error {
 		ready := len(j.results)
 		open := j.open
 		j.mu.Unlock()
+
 		if ready >= open {
 			return nil
 		}
@@ -167,6 +169,7 @@ func (s *Server) awaitResults(ctx context.Context, j *job) error {
 			defer timer.Stop()
 			lingered = timer.C()
 		}
+
 		select {
 		case <-j.wake:
 		case <-lingered:

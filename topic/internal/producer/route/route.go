@@ -165,6 +165,7 @@ func ReadOrder(p metastore.Partition, self, leader storage.NodeID, member func(s
 			nodes = append(nodes, node)
 		}
 	}
+
 	if leader != 0 {
 		add(leader)
 	}
