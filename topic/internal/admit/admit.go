@@ -90,6 +90,7 @@ func Ordinary(ctx context.Context, meta *metastore.Store, name string, changes .
 	if ctx == nil {
 		return libraryOnly(ctx, name)
 	}
+
 	t, err := meta.FindTopic(ctx, name)
 	switch {
 	case errors.Is(err, metastore.ErrTopicNotFound), err == nil && reserved.HoldsMachine(&t):
@@ -97,6 +98,7 @@ func Ordinary(ctx context.Context, meta *metastore.Store, name string, changes .
 	case err != nil:
 		return err
 	}
+
 	for _, change := range changes {
 		if change != nil {
 			change(&t.Config)

@@ -60,6 +60,7 @@ func (b *Builder) Append(r *record.Record) {
 	if b.count == 0 || ms > b.max {
 		b.max = ms
 	}
+
 	buf := binary.AppendUvarint(b.records, uint64(b.count))
 	buf = binary.AppendVarint(buf, ms-b.last)
 	buf = appendNullable(buf, r.Key)
@@ -70,6 +71,7 @@ func (b *Builder) Append(r *record.Record) {
 		buf = append(buf, r.Headers[i].Key...)
 		buf = appendNullable(buf, r.Headers[i].Value)
 	}
+
 	b.records = buf
 	b.last = ms
 	b.count++
@@ -90,6 +92,7 @@ func (b *Builder) Build(info Info) []byte {
 	if b.count == 0 {
 		return nil
 	}
+
 	packed, codec := b.compress(info.Codec, b.records)
 	var out Batch
 	if size := HeaderSize + len(packed); codec == record.CodecNone && size <= cap(b.final) {
@@ -97,12 +100,14 @@ func (b *Builder) Build(info Info) []byte {
 	} else {
 		out = newBatch(record.KindData, info, packed)
 	}
+
 	out.data[offCodec] = byte(codec)
 	binary.LittleEndian.PutUint32(out.data[offCount:], b.count)
 	binary.LittleEndian.PutUint32(out.data[offRecordsSize:], uint32(len(b.records)))
 	binary.LittleEndian.PutUint64(out.data[offStamp:], uint64(b.stamp))
 	binary.LittleEndian.PutUint64(out.data[offMaxTime:], uint64(b.max))
 	out.Sign()
+
 	if b.final != nil {
 		b.records = b.scratch
 		b.final = nil

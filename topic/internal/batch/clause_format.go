@@ -25,12 +25,12 @@ import (
 // The bodies are:
 //
 //	1 condition   8  offset that the first record must get
-//	2 relay          a span; see package relay
+//	2 relay          a span; see package copystate
 //	3 compacted      compact.Origin of the pass that wrote the batch; its offsets may
 //	                 have holes. It appears in logs inside Keep commands and in
-//	                 restored topics, where it may have no records; see staged.go
+//	                 restored topics, where it may have no records; see partition/load.go
 //	4 fan-out        a span; see package fanstate
-//	5 message IDs    the terms of package dedup; needs cluster version 5
+//	5 message IDs    the terms of package messageid; needs cluster version 5
 //	6 resume      1  zero. If the partition does not know the producer, any first sequence
 //	                 number is accepted, as in Kafka; needs cluster version 5
 //
@@ -125,6 +125,7 @@ func (b Batch) checkFormat() error {
 	case size != 0:
 		return Corrupt("reserved byte %d", size)
 	}
+
 	var last clauseType
 	for rest := b.data[HeaderSize:b.clausesEnd()]; len(rest) > 0; rest = rest[2+int(rest[1]):] {
 		t := clauseType(rest[0])

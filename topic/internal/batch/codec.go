@@ -114,6 +114,7 @@ func (u *unpacker) decodeZstd(scratch, src []byte, size int) ([]byte, error) {
 		}
 		u.zstd = decoder
 	}
+
 	out, err := u.zstd.DecodeAll(src, space(scratch, size)[:0:size])
 	switch {
 	case err != nil:

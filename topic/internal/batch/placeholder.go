@@ -20,6 +20,7 @@ func Placeholder(damaged []byte, topic storage.Incarnation) (Batch, error) {
 		old.Incarnation() != topic || old.CheckHeader() != nil {
 		return Batch{}, Corrupt("the header is damaged too, so the number of records is unknown")
 	}
+
 	var b Builder
 	b.Reset(time.UnixMilli(old.Stamp()))
 	lost := record.Record{Timestamp: time.UnixMilli(old.MaxTimestamp()), Headers: []record.Header{{Key: HeaderLost}}}
@@ -29,7 +30,11 @@ func Placeholder(damaged []byte, topic storage.Incarnation) (Batch, error) {
 			return Batch{}, Corrupt("%d records are too many to replace", old.Count())
 		}
 	}
+
 	out := Batch{b.Build(Info{Incarnation: topic, Producer: old.Producer()})}
+
+	// The clause of the message IDs is left out: the IDs were in the lost
+	// records, and the batch would be refused without them.
 	for _, t := range []clauseType{clauseCondition, ClauseRelay, ClauseCompacted, ClauseFanout, clauseResume} {
 		if body := old.Clause(t); body != nil {
 			out = out.WithClause(t, body)

@@ -178,11 +178,13 @@ func advance(running, saved *line, v vote, shares, leads bool) (next line) {
 	default:
 		next = begin(v)
 	}
+
 	next.shared = shares
 	next = next.correct(v)
 	if !shares || !leads {
 		return next
 	}
+
 	if running == nil || next.differs(running) {
 		next.revision++
 	}

@@ -146,8 +146,9 @@ func (l line) correct(v vote) line {
 	_, l.agreed = v.agreed()
 	l.alone = v.nodes == 1
 	l.spread = 0
-	l.steps = slices.Clone(l.steps)
+	l.steps = slices.Clone(l.steps) // copies of the line share them
 	l.release(v)
+
 	switch wall := l.wall(); {
 	case !l.agreed && known:
 		l.spread = majority.width()
@@ -157,6 +158,7 @@ func (l line) correct(v vote) line {
 	default:
 		l.step(v.best() - wall.earliest)
 	}
+
 	denied := !l.agreed && (!known || majority.earliest < l.wall().earliest-l.doubt()-MaxOffset)
 	l.settle((l.agreed && !l.alone) || v.vouched(), denied)
 	if !l.shared {
@@ -187,6 +189,7 @@ func (l *line) remember(s step) {
 	if len(l.steps) <= maxSteps {
 		return
 	}
+
 	cost := func(i int) float64 {
 		return l.steps[i].by.Abs().Seconds() / (max(s.at-l.steps[i+1].at, 0).Seconds() + 1)
 	}
@@ -196,6 +199,7 @@ func (l *line) remember(s step) {
 			least = i
 		}
 	}
+
 	l.steps[least+1].by = min(l.steps[least+1].by+max(l.steps[least].by, 0), maxTime)
 	l.steps[least+1].doubt += l.steps[least].doubt
 	l.steps = slices.Delete(l.steps, least, least+1)
@@ -215,7 +219,7 @@ func (l *line) settle(confirmed, denied bool) {
 			break
 		}
 		l.count(i, s.doubt)
-		s.by = s.by - s.doubt
+		s.by -= s.doubt
 		s.doubt = 0
 	}
 	l.steps = slices.DeleteFunc(l.steps, func(s step) bool { return s.doubt == 0 && s.by.Abs() <= Tolerance })
@@ -224,7 +228,7 @@ func (l *line) settle(confirmed, denied bool) {
 // count moves d from the lag to the steady time, as if it had passed before step i.
 func (l *line) count(i int, d time.Duration) {
 	l.steady = l.steady.add(d)
-	l.lag = l.lag - d
+	l.lag -= d
 	for ; i < len(l.steps); i++ {
 		l.steps[i].at += d
 	}

@@ -64,13 +64,14 @@ func (r Reading) Since(t time.Time) time.Duration {
 	wall := r.wall().earliest
 	end, passed := r.line.steady.earliest, time.Duration(0) // wall was the time at end, passed ago
 	otherwise := min(wall-then, 0)
+
 	for _, s := range slices.Backward(r.line.steps) {
 		length := max(end-s.at, 0)
 		if then <= wall+Tolerance && then >= wall-length-Tolerance {
 			return passed + wall - then
 		}
 		end = s.at
-		passed = passed + length
+		passed += length
 		wall = max(wall-length, -maxTime) - s.by
 		if then > wall && then <= wall+s.by && otherwise <= 0 {
 			otherwise = passed - stepSpread // a node had not heard of the step
@@ -81,6 +82,7 @@ func (r Reading) Since(t time.Time) time.Duration {
 			}
 		}
 	}
+
 	if then > wall+Tolerance {
 		return otherwise
 	}

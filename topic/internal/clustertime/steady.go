@@ -148,12 +148,14 @@ func (c *Clock) SetLag(ctx context.Context, topic string, config metastore.Topic
 	if !keepsDeadlines(topic, config) || (lag == 0 && !c.shares()) {
 		return nil
 	}
+
 	if err := c.env.Meta.Require(since.ClusterTime); err != nil {
 		return err
 	}
 	if _, err := c.env.Meta.FindTopic(ctx, topic); !errors.Is(err, metastore.ErrTopicNotFound) {
 		return err
 	}
+
 	r, err := c.Fetch(ctx)
 	if err != nil {
 		return err

@@ -45,8 +45,8 @@ const (
 	Relay        ID = 4
 	Transactions ID = 5 // its commits are refused on a full disk
 	Fanout       ID = 6
-	Holds        ID = 7 // needs Version5
-	MessageIDs   ID = 8 // needs Version5
+	Holds        ID = 7 // needs cluster version 5
+	MessageIDs   ID = 8 // needs cluster version 5
 
 	MaxID = MessageIDs
 )

@@ -108,6 +108,7 @@ func (c *Cluster) AwaitConf(t *testing.T, top metastore.Topic, index uint32) {
 			want = append(want, a.Replica)
 		}
 		slices.Sort(want)
+
 		for _, a := range c.Partition(top.Name, index).Replicas {
 			n := c.Node(a.Node)
 			if n == nil {
@@ -117,6 +118,7 @@ func (c *Cluster) AwaitConf(t *testing.T, top metastore.Topic, index uint32) {
 			if g == nil {
 				return false
 			}
+
 			conf := g.Status().Conf
 			have := slices.Clone(conf.Voters)
 			slices.Sort(have)

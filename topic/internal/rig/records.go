@@ -55,6 +55,7 @@ func (n *Node) Dump(name string, partition uint32) (values []string) {
 	require.NoError(t, err)
 	end := r.Offset()
 	r.Close()
+
 	if r, err = n.Topics.NewReader(t.Context(), topic.TopicPartition{Topic: name, Partition: partition}, topic.FromStart()); err != nil {
 		require.NoError(t, err)
 	}
@@ -62,6 +63,7 @@ func (n *Node) Dump(name string, partition uint32) (values []string) {
 	if r.Offset() == end {
 		return nil
 	}
+
 	for record, err := range r.Records(t.Context()) {
 		require.NoError(t, err)
 		require.Equal(t, storage.Offset(len(values)), record.Offset)
@@ -116,6 +118,7 @@ func (n *Node) ProduceEvery(t *testing.T, pause time.Duration, name string, part
 	p := NewProducer(t, n, topic.ProducerConfig{})
 	ctx, stop := context.WithCancel(t.Context())
 	s := &Steady{stop: stop, values: map[storage.Offset]string{}}
+
 	s.work.Go(func() {
 		last := time.Now()
 		for i := 0; ctx.Err() == nil; i++ {
@@ -125,6 +128,7 @@ func (n *Node) ProduceEvery(t *testing.T, pause time.Duration, name string, part
 				s.err = err
 				return
 			}
+
 			s.values[at[0].Offset] = value
 			s.Longest = max(s.Longest, time.Since(last))
 			last = time.Now()

@@ -70,6 +70,7 @@ func New(t *testing.T, n int, seed uint64) *Cluster {
 		cut:   map[raftlog.NodeID]bool{},
 		rng:   rand.New(rand.NewPCG(seed, 7)),
 	}
+
 	c.genesis.ClusterID = raftlog.ClusterID{1}
 	for i := 1; i <= n; i++ {
 		id := raftlog.NodeID(i)
@@ -82,6 +83,7 @@ func New(t *testing.T, n int, seed uint64) *Cluster {
 		})
 		c.Disks[id] = simfs.New(seed*100 + uint64(i))
 	}
+
 	t.Cleanup(func() {
 		for id := range c.Disks {
 			c.Crash(id, simfs.Kill)
@@ -194,11 +196,14 @@ func (c *Cluster) CrashAll(survival simfs.Survival, ids ...raftlog.NodeID) {
 			delete(c.nodes, id)
 		}
 	}
+
+	// The images are taken first, so that they lack whatever the nodes write while they close.
 	images := map[raftlog.NodeID]*simfs.FS{}
 	for _, n := range gone {
 		images[n.ID] = c.Disks[n.ID].Image(survival)
 	}
 	c.mu.Unlock()
+
 	c.breakStreams(ids)
 	for _, n := range gone {
 		n.Host.Abort()

@@ -52,6 +52,7 @@ func (p *Propagator) Carry(ctx context.Context, topic string, records []record.R
 	if len(headers) == 0 {
 		return records
 	}
+
 	t, err := p.Meta.Topic(topic)
 	limit := int(t.Config.MaxRecordBytes)
 	switch {
@@ -60,6 +61,7 @@ func (p *Propagator) Carry(ctx context.Context, topic string, records []record.R
 	case err != nil: // created a moment ago, on another node
 		limit = metastore.MaxRecordBytes
 	}
+
 	records = slices.Clone(records)
 	for i, r := range records {
 		r.Headers = merge(r.Headers, headers)
@@ -102,6 +104,8 @@ func (p *Propagator) Process(
 		Consumer:  consumer,
 		Offset:    at.Offset,
 	})
+
+	// If the handler panics, the trace ends with this error.
 	err = errPanicked
 	defer func() { end(err) }()
 	return handler(ctx)

@@ -150,12 +150,14 @@ func DecodeFillCut(b []byte) (FillCut, error) {
 		Aux:     storage.Index(in.Uvarint()),
 		First:   storage.Index(in.Uvarint()),
 	}
+
 	for _, list := range [...]*[]storage.ReplicaID{&c.Conf.Voters, &c.Conf.Learners, &c.Conf.VotersOutgoing, &c.Conf.LearnersNext} {
 		for range in.UvarintMax(maxFillConf) {
 			*list = append(*list, storage.ReplicaID(in.Uvarint()))
 		}
 	}
 	c.Conf.AutoLeave = in.UvarintMax(1) == 1
+
 	switch {
 	case in.Failed() || in.Len() != 0:
 		return c, Malformed("log copy header of %d bytes", len(b))
@@ -194,6 +196,7 @@ func ReadFill(r io.Reader, buf []byte) (kind byte, body []byte, err error) {
 	if kind = head[4]; kind < FillRefused || kind > FillEnd || length < 0 || length > maxFillBody {
 		return 0, buf, Malformed("log copy message of kind %d and %d bytes", kind, length)
 	}
+
 	body = buf[:0]
 	for len(body) < length {
 		at := len(body)
@@ -203,6 +206,7 @@ func ReadFill(r io.Reader, buf []byte) (kind byte, body []byte, err error) {
 			return 0, body, err
 		}
 	}
+
 	crc := codec.UpdateChecksum(codec.Checksum(head[4:]), body)
 	if crc != binary.LittleEndian.Uint32(head[:]) {
 		return 0, body, Malformed("log copy message with a bad checksum")

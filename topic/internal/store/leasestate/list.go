@@ -52,6 +52,7 @@ func (s *store) list(request []byte) []byte {
 	if d.End() != nil {
 		return Response{Status: StatusMalformed}.encode()
 	}
+
 	s.mu.Lock()
 	leases := maps.Clone(s.table.leases) // so that sorting does not delay renewals
 	waiters := map[string]int{}
@@ -59,6 +60,7 @@ func (s *store) list(request []byte) []byte {
 		waiters[name] = len(q.waiters)
 	}
 	s.mu.Unlock()
+
 	maps.DeleteFunc(leases, func(name string, _ Lease) bool { return name <= after || !strings.HasPrefix(name, prefix) })
 	names := slices.Sorted(maps.Keys(leases))[:min(len(leases), PageSize)]
 	b := binary.AppendUvarint([]byte{listRequest}, uint64(len(names)))

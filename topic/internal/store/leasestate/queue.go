@@ -75,6 +75,7 @@ func (t *table) join(c Command, revision uint64) (ticket uint64, ok bool) {
 	if t.waiters >= maxWaiters {
 		return 0, false
 	}
+
 	ticket = cmp.Or(c.Token, revision)
 	i, _ := q.find(ticket)
 	q.waiters = slices.Insert(q.waiters, i, waiter{owner: c.Owner, ticket: ticket})

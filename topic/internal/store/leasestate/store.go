@@ -174,10 +174,12 @@ func (s *store) Query(ctx context.Context, request []byte) ([]byte, error) {
 	case bytes.HasPrefix(request, []byte{awaitRequest}):
 		return s.await(ctx, request)
 	}
+
 	q, err := decodeRequest(request)
 	if err != nil {
 		return Response{Status: StatusMalformed}.encode(), nil
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if _, held := s.table.leases[q.Name]; held && q.Wait > 0 {
@@ -197,11 +199,13 @@ func (s *store) Run(ctx context.Context) {
 			expiries = append(expiries, tick...)
 			wait = min(wait, next)
 		}
+
 		var proposals sync.WaitGroup
 		for _, c := range expiries {
 			proposals.Go(func() { _, _ = s.env.Handle.Propose(ctx, c.Encode()) })
 		}
 		proposals.Wait()
+
 		_ = clock.Sleep(ctx, monotonic, scanPause, nil)
 		if wait > scanPause {
 			_ = clock.Sleep(ctx, monotonic, wait-scanPause, s.timed)
@@ -214,6 +218,7 @@ func (s *store) Run(ctx context.Context) {
 func (s *store) overdue(standby time.Duration) (expiries []Command, wait time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	now := monotonic.Now()
 	wait = MaxTTL
 	late := func(due time.Time) bool {
@@ -221,6 +226,8 @@ func (s *store) overdue(standby time.Duration) (expiries []Command, wait time.Du
 		wait = min(wait, left)
 		return left <= -standby && len(expiries) < maxExpiring
 	}
+
+	// Each command names the renewal or call that it ends, so one that comes late has no effect.
 	for name, due := range s.timers {
 		if late(due) {
 			expiries = append(expiries, Command{OpExpire, name, Lease{Renewal: s.table.leases[name].Renewal}})

@@ -71,7 +71,7 @@ func (t *table) apply(c Command, epoch uint32, offset storage.Offset) Response {
 		}
 		return Response{Status: StatusHeld}
 
-	case !held && (c.Op == OpAcquire || (c.Op.acquires() && t.queues[c.Name].admits(c))):
+	case !held && (c.Op == OpAcquire || (c.Op.acquires() && t.queues[c.Name].admits(c))): // a new grant
 		t.leave(c)
 		if len(t.leases) >= MaxLeases {
 			return Response{Status: StatusFull}
@@ -80,7 +80,7 @@ func (t *table) apply(c Command, epoch uint32, offset storage.Offset) Response {
 		l.Token = stores.Revision(epoch+t.bias, offset)
 		fallthrough
 
-	case held && ((c.Op.acquires() && c.Owner == l.Owner) || (c.Op == OpRenew && c.Token == l.Token)):
+	case held && ((c.Op.acquires() && c.Owner == l.Owner) || (c.Op == OpRenew && c.Token == l.Token)): // a renewal
 		if !l.broken {
 			l.Renewal = revision
 			l.age = 0

@@ -12,7 +12,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/store/pebblestore"
 )
 
-// Formats, from cluster version 5, in the notation of package lease. A size in parentheses
+// Formats, from cluster version 5, in the notation of package queuestate. A size in parentheses
 // is in bytes, and such a number is big-endian. Commands have empty results.
 //
 //	command   version(1) | op(1) | partition | parks | fields
@@ -68,6 +68,7 @@ func decodeCommand(b []byte) (command, error) {
 	d := codec.NewDecoder(b, errMalformed)
 	d.Version(version)
 	c := command{op: op(d.Byte()), partition: readPartition(&d), parks: d.UvarintMax(1 << 62)}
+
 	switch c.op {
 	case opPut:
 		c.shelves = []queuestate.Shelf{{ID: d.UvarintMax(c.parks)}}

@@ -2,7 +2,7 @@
 //
 // Like a scheduler, it keeps records on disk in the order of their times. But it delivers
 // nothing, because a task must not appear in its topic again: the leader of each partition
-// puts tasks and reads them back, and package lease records how far it has read.
+// puts tasks and reads them back, and package queuestate records how far it has read.
 //
 // Each topic has its own store, which is created when it is first needed. It is hidden from
 // lists of topics, is backed up with its topic, and deletes itself after it.
@@ -152,24 +152,28 @@ func (s *store) Query(_ context.Context, request []byte) ([]byte, error) {
 	if q, malformed := decodeSearch(request); malformed == nil {
 		return s.search(q)
 	}
+
 	q, malformed := decodeQuery(request)
 	if malformed != nil {
 		return nil, nil
 	}
+
 	return pebblestore.View(s.DB, func(r *pebblestore.Reader) (_ []byte, err error) {
 		var tasks []queuestate.Task
 		var next queuestate.Millis
 		r.Scan(afterCursor(q.Partition, q.Shelf), shelfKey(q.Partition, q.Shelf.ID+1), func(key, value []byte) bool {
 			at := slotOf(key)
 			d := codec.NewDecoder(value, stores.ErrDamaged)
-			_ = d.Uvarint()
+			_ = d.Uvarint() // parks
 			attempts := d.Uvarint32()
 			body := d.Rest()
+
 			q.Bytes -= len(body) + queuestate.BodyOverhead
 			if at.Due > q.Now || len(tasks) == q.Tasks || q.Bytes < 0 {
 				next = at.Due
 				return false
 			}
+
 			tasks = append(tasks, queuestate.Task{Slot: at, Attempts: attempts, Body: string(body)})
 			err = d.End()
 			return err == nil

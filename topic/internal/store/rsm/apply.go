@@ -169,10 +169,12 @@ func (r *Replica[R]) applyLog(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	c := r.reader.newCursor(commands, r.state.position.next)
 	if c.next > end {
 		return r.refusePosition(ctx, fmt.Sprintf("it is at offset %d, but the log ends at %d", c.next, end))
 	}
+
 	r.publish(c.next, nil)
 	for c.next < end && err == nil {
 		err = r.applyNext(ctx, c)
@@ -180,6 +182,7 @@ func (r *Replica[R]) applyLog(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	defer r.beginService(ctx)()
 	for err == nil {
 		err = r.applyNext(ctx, c)
@@ -216,12 +219,14 @@ func (r *Replica[R]) applySome(ctx context.Context, c *cursor) (more bool, err e
 	defer r.state.Unlock()
 	ctx, cancel := clock.WithTimeout(ctx, r.log.env.Clock, applyTurn)
 	defer cancel()
+
 	readable := r.state.readable
 	r.state.readable = false // and stays so if the machine fails halfway
 	var results []result[R]
 	if failed := r.call("Apply", func() error { results, err = r.applyFetched(ctx, c); return nil }); failed != nil {
 		return false, fmt.Errorf("%w (offset %d)", failed, c.next-1)
 	}
+
 	if err == nil {
 		err = r.commit(results)
 	}

@@ -58,6 +58,7 @@ func Ensure(ctx context.Context, m *topic.Manager, name string, replicas uint32)
 	if err := host.Env().Meta.Require(since.Stores); err != nil {
 		return metastore.Topic{}, err
 	}
+
 	found, err := host.Topics(ctx, name)
 	if errors.Is(err, metastore.ErrTopicNotFound) {
 		_, err = m.CreateTopic(reserved.Permit(ctx), name, metastore.TopicConfig{Partitions: reserved.Partitions, Replicas: replicas})
@@ -68,6 +69,7 @@ func Ensure(ctx context.Context, m *topic.Manager, name string, replicas uint32)
 			}
 		}
 	}
+
 	switch {
 	case err != nil:
 		return metastore.Topic{}, err
@@ -174,6 +176,8 @@ func (l *Log) trim(ctx context.Context, to extent) error {
 	if to == (extent{}) {
 		return nil
 	}
+
+	// The commands go first: if they are held, the snapshots that a replica restores must stay too.
 	if err := l.host.Loader.Trim(ctx, l.partition(commands), to.next); err != nil {
 		return err
 	}
@@ -241,10 +245,11 @@ func (c *cursor) step() (*topic.Record, error) {
 		if err := c.records.Err(); err != nil || len(c.rest) == 0 {
 			return nil, err
 		}
+
 		var b batch.Batch
 		b, c.rest = batch.Split(c.rest)
 		c.stamp = b.Stamp()
-		c.records.Detach()
+		c.records.Detach() // machines may keep the commands of the last batch
 		c.records.Reset(b)
 	}
 }

@@ -24,6 +24,7 @@ func (r *Replica[R]) prepare(c *cursor) error {
 			}
 		}
 	}
+
 	r.state.Lock()
 	defer r.state.Unlock()
 	return r.call("Prepare", func() error { return p.Prepare(commands) })

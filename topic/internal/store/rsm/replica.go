@@ -114,10 +114,11 @@ func Start[R any](l *Log, m Machine[R], cfg Config) *Replica[R] {
 	r.site = hostcall.NewSite(r.logger, "state machine")
 	r.turns = l.env.Problems.Calls(problem.Subject{Worker: "state machine " + l.topic.Name, Topic: l.topic.Name}, applyLimit)
 	r.mu.waiters = map[uint64]*waiter[R]{}
+
 	var ctx context.Context
 	ctx, r.stop = context.WithCancelCause(l.env.Life)
 	go func() {
-		err := fmt.Errorf("%w: it ended its goroutine", ErrFailed)
+		err := fmt.Errorf("%w: it ended its goroutine", ErrFailed) // stays if the machine calls runtime.Goexit
 		defer func() { r.finish(ctx, err) }()
 		err = r.follow(ctx)
 	}()
@@ -133,6 +134,7 @@ func (r *Replica[R]) finish(ctx context.Context, err error) {
 	case ctx.Err() != nil:
 		err = ErrClosed
 	}
+
 	r.stop(nil)
 	r.mu.Lock()
 	r.mu.err = err
@@ -307,6 +309,7 @@ func (r *Replica[R]) awaitResult(ctx context.Context, w *waiter[R], sequence uin
 		r.resolve(result[R]{sequence: sequence, err: ErrResultLost}) // unless it has its result
 	}
 	r.mu.Unlock()
+
 	select {
 	case <-w.done:
 		return nil
@@ -323,12 +326,13 @@ func (r *Replica[R]) enter(ctx context.Context, stop <-chan struct{}, next stora
 	if ctx == nil {
 		return nil, topic.ErrNoContext
 	}
+
 	for ctx.Err() == nil {
 		r.mu.Lock()
 		s := r.mu.service
 		err := r.mu.err
 		if s != nil && r.mu.applied >= next {
-			s.calls.Add(1)
+			s.calls.Add(1) // under the lock, so that the end of the service waits for this call
 			r.mu.Unlock()
 			return s, nil
 		}
@@ -337,6 +341,7 @@ func (r *Replica[R]) enter(ctx context.Context, stop <-chan struct{}, next stora
 		if err != nil {
 			return nil, err
 		}
+
 		select {
 		case <-changed:
 		case <-stop:
@@ -442,6 +447,7 @@ func (r *Replica[R]) Status() status.Machine {
 		SnapshotFailures: r.snapshotFailures.Load(),
 		Restores:         r.restores.Load(),
 	}
+
 	r.mu.Lock()
 	s.Applied = int64(r.mu.applied)
 	s.Serving = r.mu.service != nil
@@ -449,6 +455,7 @@ func (r *Replica[R]) Status() status.Machine {
 		s.Failure = r.mu.err.Error()
 	}
 	r.mu.Unlock()
+
 	if local, err := r.log.host.Fetch(r.log.env.Life, r.log.env.Node, r.log.Commands(), 0, 0, nil); err == nil {
 		s.Lag = max(int64(local.End)-s.Applied, 0)
 	}

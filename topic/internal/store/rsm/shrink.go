@@ -44,6 +44,7 @@ func (r *Replica[R]) wantsSnapshot() bool {
 	if p.snapshotDue(r.snapshotBytes) || int64(p.last.next) < r.mustCover.Load() {
 		return true
 	}
+
 	items, ok := r.items()
 	last := r.census.Load()
 	if last == nil || last.next != p.last.next {

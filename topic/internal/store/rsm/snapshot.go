@@ -94,6 +94,7 @@ func (r *Replica[R]) Snapshot(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	// The machine's code may ignore ctx, so it does not get the caller's goroutine.
 	done := make(chan error, 1)
 	go func() {
@@ -101,6 +102,7 @@ func (r *Replica[R]) Snapshot(ctx context.Context) error {
 		defer func() { done <- err }()
 		err = r.snapshotAndTrim(ctx, end)
 	}()
+
 	select {
 	case err := <-done:
 		return err

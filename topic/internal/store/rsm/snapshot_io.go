@@ -46,6 +46,7 @@ func (l *Log) writeChunks(ctx context.Context, p progress, write func(io.Writer)
 		return marker{}, err
 	}
 	defer abort(producer)
+
 	w := &snapshotWriter{ctx: ctx, log: l, producer: producer, marker: marker{id: l.env.Rand() | 1, progress: p}}
 	if err := write(w); err != nil && w.err == nil {
 		return marker{}, err
@@ -71,18 +72,20 @@ func (w *snapshotWriter) flush() {
 	if w.err != nil {
 		return
 	}
+
 	m := &w.marker
 	key := chunkKey{m.id, m.next, w.chunks}.encode()
 	offset, hold, err := w.log.produce(w.ctx, w.producer, snapshots, topic.Record{Key: key, Value: w.buf})
 	hold.Release()
 	m.last = offset
 	w.err = err
+
 	if w.chunks == 0 {
 		m.first = m.last
 	}
-	m.size = m.size + int64(len(w.buf))
+	m.size += int64(len(w.buf))
 	m.checksum = codec.UpdateChecksum(m.checksum, w.buf)
-	w.chunks = w.chunks + 1
+	w.chunks++
 	w.buf = w.buf[:0]
 }
 
@@ -122,15 +125,18 @@ func (r *snapshotReader) nextChunk() error {
 		}
 		return io.EOF
 	}
+
 	record, err := r.cursor.read(r.ctx)
 	if err != nil {
 		return err
 	}
+
+	// Notices and the chunks of concurrent snapshots may lie between this one's.
 	key, err := decodeChunkKey(record.Key)
 	if err == nil && key.id == m.id && key.number == r.chunks {
 		r.buf = record.Value
-		r.chunks = r.chunks + 1
-		r.size = r.size + int64(len(r.buf))
+		r.chunks++
+		r.size += int64(len(r.buf))
 		r.checksum = codec.UpdateChecksum(r.checksum, r.buf)
 	}
 	return err
@@ -213,6 +219,7 @@ func (s *search) scan(ctx context.Context, from, to storage.Offset) (*marker, er
 		} else if e.kind != kindMarker {
 			continue
 		}
+
 		m, err := decodeMarker(record.Value)
 		if err != nil {
 			return nil, err

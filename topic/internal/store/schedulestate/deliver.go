@@ -188,6 +188,7 @@ func (c *courier) wakeStreams(h header, standby time.Duration) error {
 	if h.Due == 0 {
 		return nil
 	}
+
 	floors, err := view(c.DB, func(t *tables) map[ext.Partition]copystate.Mark {
 		all := map[ext.Partition]copystate.Mark{}
 		t.Scan([]byte{tableStreams}, []byte{tableStreams + 1}, func(key, value []byte) bool {
@@ -197,6 +198,7 @@ func (c *courier) wakeStreams(h header, standby time.Duration) error {
 		})
 		return all
 	})
+
 	c.heads = map[ext.Partition]stall[copystate.Mark]{}
 	for to, floor := range floors {
 		head := previous[to]
@@ -253,6 +255,7 @@ func (s *source) build(t *tables, maxBytes int) (d delivery) {
 	sid := streamID{t.numberOf(s.to.Incarnation), s.to.Index}
 	st := t.stream(sid)
 	d.span = copystate.Span{Stream: copystate.Stream{Source: ext.Partition{Incarnation: s.env.Topic.Incarnation}}, First: st.floor}
+
 	var b topic.BatchBuilder
 	b.Reset(s.env.Clock.Now())
 	t.outbox(sid, st, func(m copystate.Mark, value []byte) bool {
@@ -263,6 +266,7 @@ func (s *source) build(t *tables, maxBytes int) (d delivery) {
 		d.span.Last = m
 		return true
 	})
+
 	if d.records = b.Count(); d.records > 0 {
 		d.batch = b.Build(topic.BatchInfo{Incarnation: s.to.Incarnation})
 	}
@@ -271,6 +275,8 @@ func (s *source) build(t *tables, maxBytes int) (d delivery) {
 
 func (s *source) deliver(ctx context.Context, d delivery) error {
 	last, appended, err := copystate.Offer(ctx, s.env.Topics.Internals(), s.to, d.span, d.batch)
+
+	// A failed delivery is retried, unless the topic is gone and no restore is expected.
 	discard := err != nil
 	if discard {
 		if err := s.hold(err); err != nil {
@@ -278,16 +284,20 @@ func (s *source) deliver(ctx context.Context, d delivery) error {
 		}
 		last = d.span.Last
 	}
+
 	settle := command{op: opSettle, discarded: discard, progress: []Progress{{s.to.Incarnation, s.to.Index, last}}}
 	ctx, cancel := clock.WithTimeout(s.lifetime, s.env.Clock, s.env.CallTimeout) // the attempt may have used up its time
 	defer cancel()
 	if _, err := s.env.Handle.Propose(ctx, settle.encode()); err != nil {
 		return err
 	}
+
 	if discard {
 		s.logger.Warn("discarded scheduled records, because their topic no longer exists", zap.Int("records", d.records))
 		s.env.Problems.Note(problem.ScheduledDiscarded, problem.Subject{Topic: s.topic}, fmt.Sprintf("the scheduler is %q", s.env.Topic.Name))
 	}
+
+	// A follower that sent only duplicates leaves the stream to the replica that is ahead of it.
 	s.overtaken = !appended && s.env.Standby() > 0
 	return nil
 }

@@ -17,7 +17,8 @@ import (
 
 // Formats, from cluster version 5. A size in parentheses is in bytes, and such a number is
 // big-endian. Other numbers are uvarints, and IDs and [lists] start with their length. Times
-// are ms of the steady time of package clustertime, or Unix ms plus wallBase. Package flat defines records, and package relay marks.
+// are ms of the steady time of package clustertime, or Unix ms plus wallBase.
+// Package flat defines records, and package copystate marks.
 //
 //	command   version(1) | op(1) | fields                             result
 //	1 add     now | [id | topic | at | delay | record]                1

@@ -197,6 +197,8 @@ func (s *source) hold(failure error) error {
 	if meta.ClusterVersion() >= since.RestoredSuccessors && now.Sub(s.missingSince(id, now)) < holdTime {
 		return errHeld
 	}
+
+	// Discarding cannot be undone, so it needs proof of the deletion, and metadata that would show a restore.
 	if !s.gone() || meta.Barrier(s.lifetime) != nil {
 		return failure
 	}

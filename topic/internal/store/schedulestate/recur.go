@@ -53,11 +53,13 @@ func (s *step) advance(a advance, fills bool) {
 	var tm timer
 	s.Peek(a.key(), func(value []byte) { tm = s.readTimer(bytes.Clone(value)) })
 	if tm.id == "" {
-		return
+		return // an earlier command has moved, replaced or canceled it
 	}
+
 	it := s.readBody(tm)
 	it.ID = tm.id
 	it.Topic = s.edit(tm.destination).Topic
+
 	h := history{s.gaps(it.ID), it.Last}
 	isNew := false
 	if fills {
@@ -66,6 +68,7 @@ func (s *step) advance(a advance, fills bool) {
 		h.last = a.occurrence
 		isNew = true
 	}
+
 	if isNew {
 		once := Item{Topic: it.Topic, Record: it.Record}
 		it.Last = h.last
@@ -74,6 +77,7 @@ func (s *step) advance(a advance, fills bool) {
 		}
 		s.add(&once, 0)
 	}
+
 	s.reinsert(repeatBase+a.next, &it, h.gaps)
 }
 

@@ -202,6 +202,7 @@ func (s *step) put(c command) bool {
 			return false
 		}
 	}
+
 	for i, it := range c.items {
 		if it.Repeat != "" {
 			s.declare(it, c.wall)
@@ -221,6 +222,8 @@ func (s *step) finish() {
 			return false
 		})
 	}
+
+	// A destination without records is removed. An alias has no current key: inherit has deleted it.
 	for n, to := range s.destinations {
 		if to.records > 0 {
 			s.writes.Set(destinationKey(n), to.encode())
@@ -231,6 +234,7 @@ func (s *step) finish() {
 			s.writes.Delete(currentKey(to.Incarnation))
 		}
 	}
+
 	s.writes.Set([]byte{tableHeader}, s.head.encode())
 }
 
@@ -327,11 +331,13 @@ func (s *step) remove(id string) bool {
 
 // fire moves the timers that are due to the outbox.
 func (s *step) fire(c command) {
+	// The command carries the partition counts, because the replicas' metadata may differ.
 	for _, t := range c.topics {
 		if n := s.numberOf(t.Incarnation); n != 0 {
 			s.edit(n).Partitions = max(s.edit(n).Partitions, t.Partitions)
 		}
 	}
+
 	out := s.newFiring()
 	s.head.fired = c.now
 	for _, due := range s.due(&s.head, c) {
@@ -368,17 +374,20 @@ func (f *firing) add(destination uint64, seed, record []byte) {
 	if key == nil {
 		key = seed
 	}
+
 	sid := streamID{destination, topic.PartitionOf(key, to.Partitions)}
 	st, ok := f.streams[sid]
 	if !ok {
 		st = s.stream(sid)
 	}
+
 	f.mark.Sequence++
 	st.records++
 	if st.records == 1 {
 		st.floor = f.mark
 	}
 	f.streams[sid] = st
+
 	s.writes.Set(sid.outboxKey(f.mark), record)
 	to.records++
 	s.head.Due++
@@ -404,7 +413,7 @@ func (s *step) settle(p Progress, discarded bool) {
 func (s *step) drop(sid streamID, through copystate.Mark) (n uint64) {
 	st := s.stream(sid)
 	s.outbox(sid, st, func(m copystate.Mark, _ []byte) bool {
-		st.floor = m
+		st.floor = m // it ends at the first record that stays
 		if m.Compare(through) > 0 {
 			return false
 		}
@@ -415,12 +424,14 @@ func (s *step) drop(sid streamID, through copystate.Mark) (n uint64) {
 	if n == 0 {
 		return 0
 	}
+
 	st.records -= n
 	if st.records == 0 {
 		s.writes.Delete(sid.key(tableStreams))
 	} else {
 		s.writes.Set(sid.key(tableStreams), st.encode())
 	}
+
 	s.row(sid.destination).records -= n
 	s.head.Due -= n
 	return n

@@ -181,10 +181,13 @@ func (t *tables) due(h *header, c command) (all []dueTimer) {
 	if c.op == opFire {
 		return all
 	}
+
 	if h.wallFloor != (slot{}) {
 		all, h.wallFloor = t.scanDue(all, h.wallFloor, c.wall)
 	}
 	slices.SortStableFunc(all, func(a, b dueTimer) int { return cmp.Or(cmp.Compare(b.late, a.late), cmp.Compare(a.serial, b.serial)) })
+
+	// The two scans together may exceed the limits. The floors go back to the first timers that are left out.
 	n := 0
 	size := 0
 	for ; n < len(all) && n < fireRecords && size < fireBytes; n++ {
@@ -198,6 +201,7 @@ func (t *tables) due(h *header, c command) (all []dueTimer) {
 		}
 	}
 	all = all[:n]
+
 	for _, at := range c.named {
 		if at.due > c.now { // otherwise the scan finds it
 			t.Peek(at.key(), func(value []byte) { all = append(all, dueTimer{slot: at, timer: t.readTimer(bytes.Clone(value))}) })
@@ -218,8 +222,8 @@ func (t *tables) scanDue(all []dueTimer, floor slot, now uint64) ([]dueTimer, sl
 			next = at
 			return false
 		}
-		n = n + 1
-		size = size + len(value)
+		n++
+		size += len(value)
 		all = append(all, dueTimer{at, t.readTimer(bytes.Clone(value)), now - at.due, len(value)})
 		return true
 	})

@@ -86,12 +86,16 @@ func (h *Handle) replicas() ([]storage.NodeID, error) {
 	if t.State != metastore.TopicActive {
 		return nil, topic.ErrTopicDeleted
 	}
+
 	replicas := t.Partitions[0].Replicas
 	winner := storage.NodeID(h.choice.winner.Load())
+
+	// Without a winner, nodes start at different replicas, which spreads their calls.
 	first := slices.IndexFunc(replicas, func(a metastore.Assignment) bool { return a.Node == winner })
 	if first < 0 {
 		first = h.service.spread
 	}
+
 	nodes := make([]storage.NodeID, len(replicas))
 	for i := range nodes {
 		nodes[i] = replicas[(first+i)%len(nodes)].Node

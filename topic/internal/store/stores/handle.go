@@ -70,12 +70,16 @@ func (h *Handle) Propose(ctx context.Context, command []byte) ([]byte, error) {
 	} else {
 		hold.Release() // the result must come from another node
 	}
+
+	// Raise h.written, so that this node's stale reads see the command.
 	for old := h.written.Load(); old <= int64(offset) && !h.written.CompareAndSwap(old, int64(offset)+1); {
 		old = h.written.Load()
 	}
 	h.noteAppended(offset, weight)
 
 	result, err := h.call(ctx, request{op: opResult, next: offset + 1}, Read{})
+
+	// The command is committed, so no error may suggest that it can be repeated.
 	if err != nil {
 		return nil, raftlog.Unknown(wire.WithoutOutcome(err))
 	}
@@ -270,6 +274,7 @@ func (h *Handle) attempt(ctx context.Context, node storage.NodeID, q request, ti
 			Timeout: timeout,
 		})
 	}
+
 	ctx, cancel := clock.WithTimeout(ctx, s.env.Clock, timeout)
 	defer cancel()
 	response, err := h.serve(ctx, q)

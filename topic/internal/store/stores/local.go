@@ -37,6 +37,7 @@ func (h *Handle) tryLocal(ctx context.Context, c *localCopy, q request) (respons
 	if err != nil || t.State != metastore.TopicActive || s.env.Life.Err() != nil {
 		return nil, false, false
 	}
+
 	n := headStartOf(ctx)
 	stop := s.deadline.after(&s.env, n)
 	if q.op == opLinearizableQuery {
@@ -45,6 +46,7 @@ func (h *Handle) tryLocal(ctx context.Context, c *localCopy, q request) (respons
 	if err == nil {
 		err = replicaOf(c).UseBriefly(ctx, stop, q.next, func() (err error) { response, err = h.answer(ctx, c, q); return err })
 	}
+
 	late = err != nil && (notify.Closed(stop) || ctx.Err() == context.DeadlineExceeded)
 	if late {
 		h.choice.missed.Store(new(n))
@@ -68,9 +70,10 @@ func (h *Handle) serve(ctx context.Context, q request) (response []byte, err err
 	if c == nil {
 		return nil, errNotServing
 	}
+
 	switch q.op {
 	case opResult:
-		if len(q.body) > 0 {
+		if len(q.body) > 0 { // see wantRoom
 			err = replicaOf(c).Use(ctx, q.next, func(ctx context.Context) error { return h.awaitRoom(ctx, c) })
 			if err == nil {
 				return nil, nil
@@ -81,6 +84,7 @@ func (h *Handle) serve(ctx context.Context, q request) (response []byte, err err
 	case opLinearizableQuery:
 		q.next, err = replicaOf(c).End(ctx)
 	}
+
 	if err == nil {
 		err = replicaOf(c).Use(ctx, q.next, func(ctx context.Context) (err error) { response, err = h.answer(ctx, c, q); return err })
 	}

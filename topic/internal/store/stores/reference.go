@@ -83,6 +83,7 @@ func (r *Reference) call(ctx context.Context, f func(*Handle) ([]byte, error)) (
 		if !errors.Is(deleted, topic.ErrTopicDeleted) || raftlog.OutcomeOf(deleted) != raftlog.OutcomeRefused {
 			return response, deleted
 		}
+
 		successor, why, err := r.successorOf(ctx, h)
 		if err != nil {
 			return nil, err
@@ -110,6 +111,7 @@ func (r *Reference) successorOf(ctx context.Context, h *Handle) (successor *Hand
 	if !lineage.Usable(t) {
 		return nil, "", nil
 	}
+
 	successor, err = h.service.Handle(t)
 	if err != nil || r.newest.Load() == 0 {
 		return successor, "", err
@@ -117,6 +119,7 @@ func (r *Reference) successorOf(ctx context.Context, h *Handle) (successor *Hand
 	if meta.ClusterVersion() < since.RestoredSuccessors {
 		return nil, "following a restored store needs cluster version 7", nil
 	}
+
 	epoch, err := successor.epoch(ctx)
 	if err != nil {
 		return nil, "", err

@@ -119,10 +119,12 @@ func (r *recorder) Apply(e rsm.Entry) (struct{}, error) {
 	if err != nil {
 		return struct{}{}, rsm.Fail(err)
 	}
+
 	now := e.Time.Unix()
 	if r.budget.bytes.Load() > r.budget.limit {
 		r.budget.enforce(now)
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.dropLocked(maxResultBytes, now-resultSeconds)

@@ -136,6 +136,7 @@ func (s *Service) run() {
 	case <-s.env.Life.Done():
 		return
 	}
+
 	var cursor metastore.TopicCursor
 	for first := true; s.env.Life.Err() == nil; first = false {
 		_, changed := s.env.Meta.Watch()
@@ -143,9 +144,12 @@ func (s *Service) run() {
 		for _, c := range changes {
 			s.reconcile(c)
 		}
+
+		// Only now do all stores that belong here have workers, which keep their directories from being removed.
 		if first && s.cfg.FS != nil {
 			s.removeOrphans()
 		}
+
 		select {
 		case <-changed:
 		case <-s.env.Life.Done():
@@ -203,6 +207,7 @@ func (s *Service) removeOrphans() {
 		}
 	}
 	s.mu.Unlock()
+
 	for _, name := range names {
 		err = errors.Join(err, s.removeDir(s.cfg.FS.PathJoin(s.cfg.Dir, name)))
 	}
@@ -230,6 +235,7 @@ func (s *Service) Status() (all []status.Machine) {
 	handles := slices.Collect(maps.Values(s.handles))
 	tracked := slices.Collect(maps.Keys(s.tracked))
 	s.mu.Unlock()
+
 	for _, describe := range tracked {
 		all = append(all, (*describe)())
 	}
@@ -238,6 +244,7 @@ func (s *Service) Status() (all []status.Machine) {
 			all = append(all, w.status())
 		}
 	}
+
 	slices.SortFunc(all, func(a, b status.Machine) int {
 		return cmp.Or(strings.Compare(a.Topic, b.Topic), cmp.Compare(a.Applied, b.Applied))
 	})

@@ -48,6 +48,7 @@ func (h *Handle) startWorker(kind Kind) {
 	if previous != nil && !previous.retired() {
 		return
 	}
+
 	w := &worker{
 		Handle: h,
 		kind:   kind,
@@ -56,10 +57,11 @@ func (h *Handle) startWorker(kind Kind) {
 	}
 	w.lifetime, w.retire = context.WithCancel(s.env.Life)
 	h.worker.Store(w)
+
 	s.host.Go(func() {
 		defer close(w.done)
 		if previous != nil {
-			<-previous.done
+			<-previous.done // it removes the same directory as it ends
 		}
 		w.run()
 	})
@@ -82,10 +84,12 @@ func (w *worker) run() {
 		if w.retired() {
 			break
 		}
+
 		if errors.Is(err, rsm.ErrPosition) || errors.Is(err, ErrDamaged) {
 			logger.Warn("discarding the local copy of a store, which is rebuilt from its topic", zap.Error(err))
 			err = errors.Join(err, s.removeDir(w.dir))
 		}
+
 		w.failure.Store(new(err.Error()))
 		if clock.System().Now().Sub(began) > time.Minute {
 			pause = 0
@@ -93,6 +97,8 @@ func (w *worker) run() {
 		pause = backoff.Next(pause, 100*time.Millisecond, 10*time.Second)
 		_ = clock.Sleep(w.lifetime, s.env.Clock, pause, nil) // the loop checks w.lifetime
 	}
+
+	// A node that is closing keeps the copy for its next start.
 	if s.env.Life.Err() == nil {
 		if err := s.removeDir(w.dir); err != nil {
 			logger.Warn("cannot remove the copy of a store that has left this node", zap.Error(err))
@@ -166,6 +172,7 @@ const SharedDir = "shared"
 func RemoveDir(fs storage.FS, dir string) error {
 	removed := strings.TrimSuffix(dir, removedSuffix) + removedSuffix
 	if dir != removed {
+		// What an earlier crash left would be in the way of the rename.
 		if err := fs.RemoveAll(removed); err != nil {
 			return err
 		}
@@ -174,6 +181,8 @@ func RemoveDir(fs storage.FS, dir string) error {
 		} else if err != nil {
 			return err
 		}
+
+		// The rename must be durable before the first file goes.
 		parent, err := fs.OpenDir(fs.PathDir(dir))
 		if err != nil {
 			return err
