@@ -143,10 +143,12 @@ func (c *cache) find(s *server, at cursor, o storage.Offset) (_ *chunk, share in
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.sweepLocked()
+
 	own := c.entryLocked(s, at)
 	if own.chunk.record(o) != nil {
 		return own.chunk, 0
 	}
+
 	for _, other := range c.servers[s] {
 		if found := other.chunk; found.record(o) != nil {
 			c.storeLocked(own, found)
@@ -184,6 +186,7 @@ func (c *cache) storeLocked(e *cached, chunk *chunk) {
 	if chunk.size() > c.limit {
 		return
 	}
+
 	defer c.setLocked(e, chunk)
 	for _, spared := range []int{c.shareLocked() / 3 * 4, 0} {
 		for _, cursors := range c.servers {

@@ -75,6 +75,7 @@ func (q *Queue) exchange(ctx context.Context, p uint32, c *call, patience time.D
 			return reply{err: err}
 		}
 	}
+
 	cq.asleep.Done()
 	return c.reply
 }
@@ -88,6 +89,7 @@ func (q *Queue) await(ctx context.Context, c *call, patience time.Duration) erro
 		defer timer.Stop()
 		late = timer.C()
 	}
+
 	for stalled := false; ; stalled = true {
 		select {
 		case <-c.done:
@@ -96,6 +98,7 @@ func (q *Queue) await(ctx context.Context, c *call, patience time.Duration) erro
 			return ctx.Err()
 		case <-late:
 		}
+
 		if !stalled {
 			q.poller.doubt()
 		}
@@ -111,6 +114,7 @@ func (q *Queue) enqueue(p uint32, c *call) *callQueue {
 	now := clock.System().Now()
 	q.callQueues.mu.Lock()
 	defer q.callQueues.mu.Unlock()
+
 	cq := q.callQueues.byPartition[p]
 	if cq == nil || now.Sub(cq.sent) > stallTime {
 		cq = &callQueue{sent: now}
@@ -122,6 +126,7 @@ func (q *Queue) enqueue(p uint32, c *call) *callQueue {
 		}
 		q.callQueues.byPartition[p] = cq
 	}
+
 	cq.waiting = append(cq.waiting, c)
 	if cq.gathered != nil && !q.expectsCallLocked(p, cq) {
 		close(cq.gathered)
@@ -167,6 +172,8 @@ func (q *Queue) abandon(cq *callQueue, c *call, cause error) error {
 	if notify.Closed(c.done) {
 		return nil
 	}
+
+	// A call that was never sent has had no effect. One that is in flight may yet.
 	if i := slices.Index(cq.waiting, c); i >= 0 {
 		cq.waiting = slices.Delete(cq.waiting, i, i+1)
 		return raftlog.Retry(cause)
@@ -217,6 +224,7 @@ func (q *Queue) drive(p uint32, cq *callQueue) {
 func (q *Queue) dequeue(p uint32, cq *callQueue) (calls []*call, acks []queuestate.Item, limit int) {
 	q.callQueues.mu.Lock()
 	defer q.callQueues.mu.Unlock()
+
 	for _, c := range cq.waiting {
 		if len(acks)+len(c.acks) > queuestate.MaxUnsettled {
 			break
@@ -225,6 +233,7 @@ func (q *Queue) dequeue(p uint32, cq *callQueue) (calls []*call, acks []queuesta
 		acks = append(acks, c.acks...)
 		limit = min(limit+c.limit, queuestate.MaxUnsettled)
 	}
+
 	cq.waiting = slices.Delete(cq.waiting, 0, len(calls))
 	cq.sent = clock.System().Now()
 	if len(calls) == 0 && q.callQueues.byPartition[p] == cq {
@@ -241,6 +250,7 @@ func (q *Queue) send(p uint32, acks []queuestate.Item, limit int) (r reply) {
 	format := q.service.format()
 	request := newRequest(format, q.partition(p), limit, op)
 	request.Once = true
+
 	var available int
 	began := clock.System().Now()
 	response, err := q.service.host.Call(q.service.env.Life, request)
@@ -249,6 +259,7 @@ func (q *Queue) send(p uint32, acks []queuestate.Item, limit int) (r reply) {
 		r, available = decodeReply(format, request.To, response, len(acks), limit)
 	}
 	r.more = available > 0
+
 	if limit > 0 {
 		q.poller.update(p, report{
 			committed: r.err == nil,
@@ -271,6 +282,7 @@ func (q *Queue) answer(cq *callQueue, calls []*call, r reply) (spare []Message, 
 		if r.err == nil {
 			c.verdicts, r.verdicts = r.verdicts[:len(c.acks)], r.verdicts[len(c.acks):]
 		}
+
 		if c.abandoned {
 			abandoned++
 		} else {

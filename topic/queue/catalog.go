@@ -52,6 +52,7 @@ func (s *Service) catalog(ctx context.Context, topicName, name string) (t metast
 func (s *Service) anyCatalog(ctx context.Context, t metastore.Topic, name string) ([]queuestate.Definition, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	var found atomic.Pointer[[]queuestate.Definition]
 	askOthers := func() {
 		if catalog := s.copyOfCatalog(ctx, t); indexOf(catalog, name) >= 0 || (name == "" && len(catalog) > 0) {
@@ -60,6 +61,7 @@ func (s *Service) anyCatalog(ctx context.Context, t metastore.Topic, name string
 		}
 	}
 	defer s.env.Clock.AfterFunc(min(patience, s.env.CallTimeout)/2, func() { s.host.Go(askOthers) }).Stop()
+
 	catalog, err := s.list(ctx, home(t))
 	if errors.Is(err, topic.ErrLost) {
 		defer s.env.Clock.AfterFunc(s.env.CallTimeout, cancel).Stop()
@@ -75,6 +77,7 @@ func (s *Service) anyCatalog(ctx context.Context, t metastore.Topic, name string
 func (s *Service) copyOfCatalog(ctx context.Context, t metastore.Topic) []queuestate.Definition {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	var found atomic.Pointer[[]queuestate.Definition]
 	var answered atomic.Bool
 	for len(t.Partitions) > 1 {
@@ -95,6 +98,7 @@ func (s *Service) copyOfCatalog(ctx context.Context, t metastore.Topic) []queues
 			break
 		}
 	}
+
 	if catalog := found.Load(); catalog != nil {
 		return *catalog
 	}

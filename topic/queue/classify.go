@@ -19,6 +19,7 @@ func (s *Service) Classify(ctx context.Context, n *permit.Needs, p ext.Partition
 	if n.Fail(err) {
 		return
 	}
+
 	switch op.Kind {
 	case queuestate.Lease, queuestate.Ack, queuestate.Nack, queuestate.Extend, queuestate.Reject, queuestate.Release, queuestate.GiveUp,
 		queuestate.Snooze, kindWatch, kindRecheck:
@@ -99,6 +100,7 @@ func (s *Service) need(ctx context.Context, n *permit.Needs, op auth.Operation, 
 		settings, err := settingsInStatus(response)
 		return settings.Name, err
 	})
+
 	switch {
 	case err == nil:
 		n.Queue(op, p.Incarnation, name)
@@ -108,17 +110,4 @@ func (s *Service) need(ctx context.Context, n *permit.Needs, op auth.Operation, 
 		n.Fail(raftlog.Retry(wire.WithoutOutcome(err)))
 	}
 	return name
-}
-
-// settingsInStatus returns the queue's settings from a response to kindStatus in format V2.
-func settingsInStatus(response []byte) (queuestate.Settings, error) {
-	d := newDecoder(response)
-	for range 9 { // the counts and the age
-		d.Uvarint()
-	}
-	defs := queuestate.ReadDefinitions(d, queuestate.V2)
-	if d.Err() != nil || len(defs) != 1 {
-		return queuestate.Settings{}, queuestate.ErrMalformed
-	}
-	return defs[0].Settings, nil
 }

@@ -63,6 +63,7 @@ func (q *Queue) Cancel(ctx context.Context, partition uint32, offset storage.Off
 	if err := q.checkPartition(ctx, partition); err != nil {
 		return false, err
 	}
+
 	op := queuestate.Op{Kind: queuestate.Cancel, Queue: q.id, Items: []queuestate.Item{{Offset: offset}}}
 	verdicts, err := q.service.change(ctx, q.partition(partition), op)
 	return err == nil && bytes.Equal(verdicts, []byte{queuestate.Valid}), err
@@ -105,8 +106,10 @@ func (s *server) cancel(ctx context.Context, op queuestate.Op) ([]byte, error) {
 			search.Shelf = q.Shelf
 		}
 	})
+
+	// The job's place on disk comes from the search below, never from the caller.
 	op.Wait = 0
-	op.Token = (queuestate.Token{})
+	op.Token = queuestate.Token{}
 	if err == nil && search.Shelf.ID != 0 {
 		var at queuestate.Slot
 		if at, err = s.findOnShelf(ctx, search); err == nil && at.Due == 0 {
@@ -118,6 +121,7 @@ func (s *server) cancel(ctx context.Context, op queuestate.Op) ([]byte, error) {
 	if err != nil {
 		return nil, unchanged(err)
 	}
+
 	return s.answer(ctx, &request{format: queuestate.V3, op: op})
 }
 

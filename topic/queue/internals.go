@@ -71,11 +71,8 @@ func (q *Queue) backlogs(ctx context.Context) (_ []access.Backlog, err error) {
 // decodeBacklog decodes a response to kindStatus with backlogStatus, in format V1.
 func decodeBacklog(response []byte) (access.Backlog, error) {
 	d := newDecoder(response)
-	b := access.Backlog{Depth: int64(d.Uvarint()), Oldest: topic.NoOffset}
-	for range 7 { // the other counts and the age
-		d.Uvarint()
-	}
-	if d.Len() > 0 {
+	b := access.Backlog{Depth: readStatus(d, queuestate.V1).Depth, Oldest: topic.NoOffset}
+	if d.Len() > 0 { // an older leader ignores backlogStatus
 		b.Oldest = queuestate.ReadOffset(d)
 	}
 	return b, d.End()
@@ -90,6 +87,7 @@ func (q *Queue) replayAt(ctx context.Context, offsets []storage.Offset) (err err
 	if len(offsets) != len(starts) {
 		return invalid.Field("the number of positions", len(offsets), fmt.Sprint(len(starts), ", one for each partition"))
 	}
+
 	for p, offset := range offsets {
 		if offset > starts[p].Offset {
 			starts[p].Offset = offset

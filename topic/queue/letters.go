@@ -84,6 +84,7 @@ func (m *mailbox) letterAt(v *topic.View, p uint32) DeadLetter {
 		n, _ := strconv.ParseInt(lastHeader(r, key), 10, 64) // anyone may write to the topic
 		return n
 	}
+
 	l := DeadLetter{
 		Record:    deadletter.Strip(*r),
 		Offset:    v.Offset(),
@@ -95,6 +96,8 @@ func (m *mailbox) letterAt(v *topic.View, p uint32) DeadLetter {
 		Redriven:  ledger.Settled.Has(v.Offset()),
 		Discarded: ledger.Discarded.Has(v.Offset()),
 	}
+
+	// The record's bytes belong to the view, which the scan reuses.
 	l.Key = bytes.Clone(l.Key)
 	l.Value = bytes.Clone(l.Value)
 	for i := range l.Headers {

@@ -258,6 +258,7 @@ func (s *server) readShelf(ctx context.Context, shelf queuestate.Shelf, after qu
 	if after.Compare(shelf.Cursor) > 0 {
 		shelf.Cursor = after
 	}
+
 	p := parker{server: s}
 	if err := p.open(ctx); err != nil {
 		return nil, err
@@ -265,7 +266,7 @@ func (s *server) readShelf(ctx context.Context, shelf queuestate.Shelf, after qu
 	query := postponed.Query{
 		Partition: s.leader.Partition().Index,
 		Shelf:     shelf,
-		Now:       1 << 52,
+		Now:       1 << 52, // so that all tasks count as due
 		Tasks:     pageJobs,
 		Bytes:     pageBytes,
 	}
@@ -273,6 +274,7 @@ func (s *server) readShelf(ctx context.Context, shelf queuestate.Shelf, after qu
 	if err != nil {
 		return nil, err
 	}
+
 	tasks, _, err := postponed.ReadResponse(response)
 	for _, t := range tasks {
 		entries = append(entries, queuestate.Entry{Task: t})

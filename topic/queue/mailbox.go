@@ -57,6 +57,8 @@ func (q *Queue) openMailbox(ctx context.Context, from topic.Start) (*mailbox, er
 	if err := s.require(ctx, queuestate.V2); err != nil {
 		return nil, err
 	}
+
+	// The names may since have been given to another topic or queue.
 	t, def, err := s.open(ctx, q.topic, q.settings.Name)
 	switch {
 	case err != nil:
@@ -68,6 +70,7 @@ func (q *Queue) openMailbox(ctx context.Context, from topic.Start) (*mailbox, er
 	case def.DeadLetter == "":
 		return nil, errNoDeadLetter()
 	}
+
 	source, err := s.deadLetterTarget(ctx, def.DeadLetter)
 	if err != nil {
 		return nil, err
@@ -104,6 +107,8 @@ func (m *mailbox) locate(ctx context.Context, from topic.Start) error {
 	if m.stale {
 		return nil
 	}
+
+	// The high watermark is that of any replica, which may lag.
 	if r, err = m.reader(ctx, topic.FromEnd()); err != nil {
 		return err
 	}
@@ -133,6 +138,7 @@ func (m *mailbox) reader(ctx context.Context, from topic.Start) (*topic.Reader, 
 	if err != nil {
 		return nil, err
 	}
+	// The reader was opened by name, and the ledgers' offsets are valid for one incarnation only.
 	if t, err := m.env.Meta.Topic(m.letters.Topic); err != nil || home(t) != m.stream.Source {
 		r.Close()
 		return nil, fmt.Errorf("dead-letter topic: %w", topic.ErrTopicDeleted)
@@ -213,6 +219,7 @@ func (m *mailbox) know(ctx context.Context, p uint32) (err error) {
 	if t.known {
 		return nil
 	}
+
 	ctx, cancel := clock.WithTimeout(ctx, m.env.Clock, m.env.CallTimeout)
 	defer cancel()
 	if m.marksOnly {
@@ -235,6 +242,7 @@ func (m *mailbox) readMark(ctx context.Context, p uint32) (copystate.Ledger, err
 		last, _, err = copystate.Offer(ctx, m.host, to, copystate.Span{Stream: m.stream}, m.batchOf(to, []pendingLetter{{}}))
 		return err
 	})
+
 	next := ext.Mark{Epoch: last.Epoch, Offset: storage.Offset(last.Sequence)}
 	if err == nil && next.Offset > 0 && next.Epoch != m.epoch {
 		next, err = m.host.Resume(ctx, m.stream.Source, next)

@@ -69,6 +69,21 @@ type Status struct {
 	Canceled     int64
 }
 
+// add includes the counts and the age of a partition in s.
+func (s *Status) add(part Status) {
+	s.Depth += part.Depth
+	s.Leased += part.Leased
+	s.Delayed += part.Delayed
+	s.Failed += part.Failed
+	s.OldestAge = max(s.OldestAge, part.OldestAge)
+
+	s.Acked += part.Acked
+	s.DeadLettered += part.DeadLettered
+	s.Removed += part.Removed
+	s.Discarded += part.Discarded
+	s.Canceled += part.Canceled
+}
+
 // Status returns the sum of a linearizable read of each partition.
 func (q *Queue) Status(ctx context.Context) (s Status, err error) {
 	defer q.annotate(&err, "describe")
@@ -86,23 +101,15 @@ func (q *Queue) Status(ctx context.Context) (s Status, err error) {
 			return err
 		}
 
+		d := newDecoder(response)
+		part := readStatus(d, format)
+
 		mu.Lock()
 		defer mu.Unlock()
-
-		d := newDecoder(response)
-		for _, sum := range []*int64{&s.Depth, &s.Leased, &s.Delayed, &s.Failed, &s.Acked, &s.DeadLettered, &s.Removed} {
-			*sum += int64(d.Uvarint())
-		}
-		s.OldestAge = max(s.OldestAge, duration(queuestate.Millis(d.Uvarint())))
-		if format >= queuestate.V2 {
-			s.Discarded += int64(d.Uvarint())
-			if defs := queuestate.ReadDefinitions(d, format); p == 0 && len(defs) == 1 {
-				s.Config = configOf(defs[0].Settings)
-				s.Paused = defs[0].Paused
-			}
-		}
-		if format >= queuestate.V3 {
-			s.Canceled += int64(d.Uvarint())
+		s.add(part.Status)
+		if p == 0 && part.definition != nil { // the other partitions have only copies, which may lag
+			s.Config = configOf(part.definition.Settings)
+			s.Paused = part.definition.Paused
 		}
 		return d.End()
 	})
@@ -131,6 +138,7 @@ func (q *Queue) SetConfig(ctx context.Context, cfg Config) (err error) {
 	if err := q.service.admit(ctx, settings); err != nil {
 		return err
 	}
+
 	op := queuestate.Op{Kind: queuestate.Update, Queue: q.id, Definitions: []queuestate.Definition{{Settings: settings}}}
 	if _, err := q.service.change(ctx, q.home, op); err != nil {
 		return err
@@ -170,6 +178,7 @@ func (q *Queue) replayStarts(ctx context.Context, from topic.Start) ([]ext.Mark,
 	if err != nil || from == topic.FromEnd() || q.service.format() < queuestate.V2 {
 		return starts, err
 	}
+
 	first, err := q.service.resolve(ctx, t, topic.FromStart())
 	for p := range min(len(starts), len(first)) {
 		if starts[p].Offset <= first[p].Offset {

@@ -92,11 +92,14 @@ func (q *Queue) ReceiveWithin(ctx context.Context, limit int, wait time.Duration
 	if err := checkWait("wait", wait, 0); err != nil {
 		return nil, err
 	}
+
 	timer := q.service.env.Clock.NewTimer(wait)
 	defer timer.Stop()
 	if messages, err = q.receive(ctx, limit, timer.C()); len(messages) > 0 || err != nil {
 		return messages, err
 	}
+
+	// The wait may have ended before a watch could report the records that are there.
 	var failed error
 	for p, found := range q.survey(ctx) {
 		r := reply{more: found.available > 0, err: found.err}
@@ -135,6 +138,7 @@ func (q *Queue) receive(ctx context.Context, limit int, timeout <-chan time.Time
 	if limit < 1 || limit > queuestate.MaxUnsettled {
 		return nil, invalid.Field("limit", limit, "1 to 4096")
 	}
+
 	for wait := patience; ; {
 		if err := q.service.check(ctx); err != nil {
 			nudge(q.poller.wake)
@@ -155,6 +159,7 @@ func (q *Queue) receive(ctx context.Context, limit int, timeout <-chan time.Time
 				continue
 			}
 		}
+
 		if !q.awaitWake(ctx, timeout) {
 			return nil, nil
 		}
@@ -190,6 +195,7 @@ func (q *Queue) pick(limit, only int) (partition uint32, ok bool) {
 	now := clock.System().Now()
 	pl.mu.Lock()
 	defer pl.mu.Unlock()
+
 	p := pl.next - 1
 	over := pl.left <= 0 || !now.Before(pl.ends) || !pl.sources[p].usable()
 	if over {
@@ -198,17 +204,21 @@ func (q *Queue) pick(limit, only int) (partition uint32, ok bool) {
 	if p < 0 || (only != anyPartition && only != p) {
 		return 0, false
 	}
+
 	if over {
 		pl.next = p + 1
 		pl.left = turnRecords
 		pl.ends = now.Add(turnTime)
 		pl.credit = turnCredit
 	}
+
 	pl.left -= limit
 	pl.sources[p].available -= limit
 	if pl.sources[p].leasing == nil {
 		pl.sources[p].leasing = make(chan struct{})
 	}
+
+	// Pass the wake-up on while there are records for another worker.
 	if pl.sources[p].usable() || slices.ContainsFunc(pl.sources, source.usable) {
 		nudge(pl.wake)
 	}

@@ -60,6 +60,7 @@ func (q *Queue) settleAll(ctx context.Context, discard bool, match func(DeadLett
 		return 0, unchanged(err)
 	}
 	m.window.From = 0 // removed letters wait no more
+
 	n, err := m.settle(ctx, discard, match)
 	if n > 0 && !m.marksOnly {
 		ctx, cancel := clock.WithTimeout(ctx, m.env.Clock, patience)
@@ -74,10 +75,13 @@ func (q *Queue) settleOne(ctx context.Context, discard bool, offset storage.Offs
 	if err != nil {
 		return false, unchanged(err)
 	}
+
 	letter, overtakes, err := m.find(ctx, offset)
 	if err != nil {
 		return false, err
 	}
+
+	// A mark at this letter would also settle the older one that waits.
 	if overtakes && !letter.Redriven {
 		return false, m.appendCopy(ctx, letter)
 	}
@@ -86,6 +90,8 @@ func (q *Queue) settleOne(ctx context.Context, discard bool, offset storage.Offs
 			return false, err
 		}
 	}
+
+	// Another call may have settled the letter the other way, earlier or meanwhile.
 	switch discarded := m.targets[letter.Origin.Partition].Discarded.Has(offset); {
 	case discard && !discarded:
 		return false, invalid.Field("offset", int64(offset), "that of a dead letter that was not redriven")
@@ -102,12 +108,14 @@ func (m *mailbox) find(ctx context.Context, offset storage.Offset) (letter DeadL
 	if offset < m.offsets.From || offset >= m.offsets.To {
 		return letter, false, missing
 	}
+
 	one := copystate.Range{From: offset, To: offset + 1}
 	m.window = one
 	m.offsets.To = one.To
 	if !m.marksOnly {
 		m.offsets = one
 	}
+
 	found := false
 	older := make([]bool, len(m.targets))
 	err = m.list(ctx, true, func(l DeadLetter) bool {
@@ -119,6 +127,7 @@ func (m *mailbox) find(ctx context.Context, offset storage.Offset) (letter DeadL
 		}
 		return true
 	})
+
 	m.offsets = one
 	if err == nil && !found {
 		return letter, false, missing
@@ -151,6 +160,7 @@ func (m *mailbox) settle(ctx context.Context, discard bool, match func(DeadLette
 		discard: discard,
 		outs:    slices.Repeat([]redriveTarget{{passed: m.window.From}}, len(m.targets)),
 	}
+
 	var skip copystate.Ranges
 	if m.offsets.To-m.offsets.From > 1 {
 		skip = m.settledEverywhere(ctx)
@@ -160,6 +170,7 @@ func (m *mailbox) settle(ctx context.Context, discard bool, match func(DeadLette
 		return true, nil
 	})
 	d.flush(ctx)
+
 	for _, out := range d.outs {
 		n += out.settled
 		if err == nil {
@@ -178,11 +189,13 @@ func (d *redrive) add(ctx context.Context, v *topic.View, match func(DeadLetter)
 	if out.err = d.know(ctx, p); out.err != nil || d.targets[p].Settled.Has(v.Offset()) {
 		return
 	}
+
 	l := d.letterAt(v, p)
 	if !match(l) {
-		out.passed = l.Offset + 1
+		out.passed = l.Offset + 1 // no run may span this letter, or it would be settled too
 		return
 	}
+
 	letter := pendingLetter{offset: l.Offset, passed: out.passed}
 	if !d.discard {
 		letter.record = d.addressed(l)
@@ -192,7 +205,7 @@ func (d *redrive) add(ctx context.Context, v *topic.View, match func(DeadLetter)
 		d.flush(ctx)
 	}
 	out.pending = append(out.pending, letter)
-	d.size = d.size + size
+	d.size += size
 }
 
 // flush settles what is pending.
@@ -243,6 +256,7 @@ func (d *redrive) send(ctx context.Context, p uint32, out *redriveTarget) error 
 		return nil
 	}
 
+	// The partition has refused the run, so its ledger is not as it was read.
 	t.known = false
 	switch err := d.know(ctx, p); {
 	case err != nil && doubt:
@@ -251,7 +265,7 @@ func (d *redrive) send(ctx context.Context, p uint32, out *redriveTarget) error 
 		return err
 	case !t.Settled.Overlaps(run):
 		return fmt.Errorf("partition %d: %w", p, errLedgerAhead)
-	case doubt && t.Settled.Covers(run) && t.Discarded.Overlaps(run) == d.discard:
+	case doubt && t.Settled.Covers(run) && t.Discarded.Overlaps(run) == d.discard: // the attempt whose response was lost may have settled it
 		out.settled += n
 	}
 	return nil
@@ -261,6 +275,7 @@ func (d *redrive) send(ctx context.Context, p uint32, out *redriveTarget) error 
 func (d *redrive) offer(ctx context.Context, p uint32, run copystate.Range, letters []pendingLetter) (done, doubt bool, err error) {
 	ctx, cancel := clock.WithTimeout(ctx, d.env.Clock, d.env.CallTimeout)
 	defer cancel()
+
 	remote := d.remote(p)
 	var batch []byte
 	if !d.discard {
@@ -269,6 +284,7 @@ func (d *redrive) offer(ctx context.Context, p uint32, run copystate.Range, lett
 	mark := func(next storage.Offset) copystate.Mark {
 		return copystate.Mark{Epoch: d.epoch, Sequence: uint64(next)}
 	}
+
 	err = d.retry(ctx, func() (err error) {
 		if d.marksOnly {
 			_, done, err = copystate.Offer(ctx, d.host, remote.To, copystate.Span{
@@ -282,6 +298,8 @@ func (d *redrive) offer(ctx context.Context, p uint32, run copystate.Range, lett
 		doubt = doubt || unknown(err)
 		return err
 	})
+
+	// The last attempt's error does not rule out that an earlier one took effect.
 	if err != nil && doubt {
 		err = raftlog.Unknown(err)
 	}

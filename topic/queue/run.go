@@ -170,12 +170,14 @@ func (w *worker) process(ctx context.Context, m Message) error {
 	if err := w.service.check(ctx); err != nil {
 		return err
 	}
+
 	env := &w.service.env
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	running, stop := context.WithCancel(env.Life)
 	defer stop()
 	defer context.AfterFunc(running, func() { cancel(context.Cause(running)) })()
+
 	var overdue atomic.Bool // the handler has reached its handlingLimit
 	// Most handlers return before the first extension, and need no goroutine.
 	defer env.Clock.AfterFunc(m.timing.extendEvery(), func() {
@@ -305,6 +307,7 @@ func (q *Queue) keepAlive(ctx context.Context, m Message) error {
 		ctx, cancel = clock.WithTimeout(ctx, c, m.timing.handlingLimit()-m.timing.extendEvery())
 		defer cancel()
 	}
+
 	for {
 		if err := q.Extend(ctx, visibility, m); refused(err) {
 			return err
@@ -338,7 +341,7 @@ func (w *worker) decide(m Message, failure error, stopping bool) queuestate.Op {
 	}
 
 	switch {
-	case v == nil && stopping:
+	case v == nil && stopping: // the shutdown may have caused the error, so it costs no attempt
 		op.Kind = queuestate.Release
 		return op
 	case v == nil:
@@ -381,6 +384,7 @@ func (w *worker) finish(ctx context.Context, m Message, failure error) (next []M
 	}
 
 	const unsettled = "could not settle a queue message; it may be delivered again"
+	// A finished job is settled even during a shutdown, or it would run again.
 	ctx = context.WithoutCancel(ctx)
 	first, cancel := clock.WithTimeout(ctx, env.Clock, patience)
 	defer cancel()

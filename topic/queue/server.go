@@ -170,6 +170,7 @@ func (s *server) status(format queuestate.Format, id queuestate.Token, withOldes
 		}
 		oldest = oldestOf(q, start, end)
 	})
+
 	var age int64
 	if oldest != topic.NoOffset {
 		stamp, err := s.appendTime(oldest)

@@ -95,6 +95,7 @@ func (s *server) awaitCover(ctx context.Context) error {
 	if err := s.leader.Barrier(ctx); err != nil {
 		return err
 	}
+
 	var queues int
 	s.view(func(st *queuestate.State) { queues = len(st.Queues) })
 	if queues == 0 {
@@ -111,6 +112,7 @@ func (s *server) awaitSpread(ctx context.Context) error {
 	var revision queuestate.Token
 	s.view(func(st *queuestate.State) { revision = st.Revision })
 	partitions := s.knownPartitions(s.leader.Partition())
+
 	ctx, cancel := clock.WithTimeout(ctx, s.env.Clock, s.env.CallTimeout/2)
 	defer cancel()
 	for {

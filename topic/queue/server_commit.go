@@ -144,11 +144,13 @@ func (c *committer) run(ctx context.Context) {
 	defer c.publish(nil)
 	c.schedules = map[queuestate.Token]*queuestate.Schedule{}
 	c.startClock()
+
 	var pause time.Duration
 	for ctx.Err() == nil {
 		due := c.observe()
 		now := c.now()
 		timer := c.env.Clock.NewTimer(max(duration(min(max(due, now)-now, millis(pollTime))), pause))
+
 		var batch []*request
 		select {
 		case r := <-c.requests:
@@ -159,6 +161,7 @@ func (c *committer) run(ctx context.Context) {
 		case <-ctx.Done():
 		}
 		timer.Stop()
+
 		pause = 0
 		if (len(batch) > 0 || due <= c.now()) && c.commit(ctx, batch) != nil {
 			pause = retryTimers
@@ -180,6 +183,7 @@ func (c *committer) observe() (due queuestate.Millis) {
 			clear(c.schedules)
 			c.revised.Broadcast()
 		}
+
 		for _, q := range st.Queues {
 			depth += q.Counts(end).Depth
 			if len(q.Failed) > 0 {
@@ -190,6 +194,7 @@ func (c *committer) observe() (due queuestate.Millis) {
 			}
 		}
 	})
+
 	c.setDepth(depth)
 	c.sampler.take(c.server, start, end)
 	return due
@@ -212,6 +217,7 @@ func (c *committer) gather(r *request) (batch []*request) {
 			}
 		}
 	}()
+
 	for n, size := 1, 0; ; n++ {
 		var err error
 		if r.ctx.Err() != nil {
@@ -221,12 +227,14 @@ func (c *committer) gather(r *request) (batch []*request) {
 		} else if r.leases() {
 			_ = c.choose(r) // the Ack goes ahead, and the next Lease gets the error
 		}
+
 		if err != nil || (r.op.Kind == queuestate.Lease && len(r.records) == 0) {
 			r.done <- queuestate.OpResult{Err: err}
 		} else {
 			batch = append(batch, r)
-			size = size + r.size()
+			size += r.size()
 		}
+
 		if n == maxOps || size >= c.env.Admit.Limit.Quarter(commandBytes) || len(c.requests) == 0 {
 			return batch
 		}

@@ -110,6 +110,7 @@ func (l letterSource) Next(maxBytes int) (send.Request, error) {
 	if len(letters.failures) == 0 {
 		return send.Request{}, nil
 	}
+
 	target, err := letterPartition(s.env.Meta.Topic(letters.topic))
 	if err != nil {
 		return send.Request{}, err
@@ -122,6 +123,8 @@ func (l letterSource) Next(maxBytes int) (send.Request, error) {
 			if err != nil {
 				return err
 			}
+
+			// The queue forgets a failure only once the dead-letter topic has its letter.
 			return s.submit(ctx, queuestate.Op{Kind: queuestate.Confirm, Queue: l.queue, Token: last})
 		},
 	}, err

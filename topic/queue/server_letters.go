@@ -58,7 +58,7 @@ func (t *tally) drop(start storage.Offset, targets []mailTarget) {
 	wasted := 0
 	for _, l := range t.waiting {
 		switch {
-		case l.offset < start:
+		case l.offset < start: // removed from the dead-letter topic
 		case targets[l.partition].Settled.Has(l.offset):
 			wasted += l.wasted + l.size
 		default:
@@ -67,8 +67,9 @@ func (t *tally) drop(start storage.Offset, targets []mailTarget) {
 			wasted = 0
 		}
 	}
+
 	t.waiting = kept
-	t.wasted = t.wasted + wasted
+	t.wasted += wasted
 }
 
 // additions returns what the ledger of a partition lacks: the runs that are worth skipping, and those that
@@ -87,6 +88,8 @@ func (t *tally) additions(p uint32, settled copystate.Ranges) (add copystate.Ran
 			own = own.Add(copystate.Range{From: l.offset, To: from})
 		}
 	}
+
+	// A gap between settled ranges can be closed if it has been read, and none of this partition's letters waits in it.
 	from = 0
 	for _, r := range settled {
 		if gap := (copystate.Range{From: from, To: r.From}); gap.To <= t.next && !own.Overlaps(gap) {
@@ -105,17 +108,19 @@ func (t *tally) update(ctx context.Context, m *mailbox) error {
 	if len(t.waiting) == 0 && t.tidy && max(t.next, m.offsets.From) >= m.offsets.To {
 		return nil
 	}
+
 	m.offsets.To = max(m.offsets.To, t.next) // a replica may lag
 	if err := m.prepare(ctx); err != nil {
 		return err
 	}
-	if len(m.targets) != t.partitions {
+	if len(m.targets) != t.partitions { // partitions were added meanwhile, so the tally starts over
 		return t.update(ctx, m)
 	}
 	m.window.From = 0
 	if err := m.knowAll(ctx); err != nil {
 		return err
 	}
+
 	t.drop(m.offsets.From, m.targets)
 	t.next = max(t.next, m.offsets.From)
 	t.tidy = false
@@ -132,6 +137,7 @@ func (t *tally) extend(ctx context.Context, m *mailbox) error {
 	if len(t.waiting) == status.MaxLetters {
 		return nil
 	}
+
 	err := m.scan(ctx, m.settledEverywhere(ctx), func(v *topic.View) (bool, error) {
 		size := v.Record().Size() + letterOverhead
 		if p, ours := m.targetOf(v.Record()); ours && !m.targets[p].Settled.Has(v.Offset()) {
@@ -143,6 +149,8 @@ func (t *tally) extend(ctx context.Context, m *mailbox) error {
 		t.next = v.Offset() + 1
 		return len(t.waiting) < status.MaxLetters, nil
 	})
+
+	// The scan does not visit the skipped offsets at the end.
 	if err == nil && len(t.waiting) < status.MaxLetters {
 		t.next = m.offsets.To
 	}
@@ -263,6 +271,7 @@ func (s *server) countAll(ctx context.Context, stale bool) error {
 			}
 		}
 	})
+
 	s.counts.keep(ids, false)
 	failures := make([]error, len(ids))
 	_ = eachPartition(len(ids), func(i uint32) error {
@@ -288,6 +297,7 @@ func (s *server) serveLetters(ctx context.Context, id queuestate.Token) ([]byte,
 	if err := s.env.Meta.Require(since.DeadLetterLedgers); err != nil {
 		return nil, err
 	}
+
 	n, err := s.countLetters(ctx, id, false)
 	return codec.AppendUvarints(nil, n), unchanged(err)
 }

@@ -101,12 +101,14 @@ func planParking(st *queuestate.State, q *queuestate.Queue, notes *parkNotes, de
 	ready, delayed, parking := q.Waiting()
 	plan := parkPlan{queue: q.ID, parking: parking > 0}
 	crowded := false
+
 	if q.Shelf.Due(st.Now) {
 		var tasks, bytes int
 		if tasks, bytes, crowded = st.Capacity(q); ready <= maxReturned/2 && tasks > 0 {
 			plan.query = postponed.Query{Shelf: q.Shelf, Now: st.Now, Tasks: min(tasks, maxReturned-ready), Bytes: bytes}
 		}
 	}
+
 	if deletes {
 		plan.leaving = slices.DeleteFunc(q.Pinning(notes.old), func(o storage.Offset) bool { return notes.tooLarge[o] })
 	}
@@ -114,6 +116,7 @@ func planParking(st *queuestate.State, q *queuestate.Queue, notes *parkNotes, de
 		plan.leaving = append(plan.leaving, q.Returned()...)
 		slices.Sort(plan.leaving)
 	}
+
 	if crowded = crowded || delayed >= crowdedDelayed; crowded || deletes || notes.blocked {
 		plan.delayed = slices.DeleteFunc(q.Delayed(st.Now+shortDelay), func(t queuestate.Task) bool {
 			_, leaving := slices.BinarySearch(plan.leaving, t.Offset)
@@ -141,6 +144,7 @@ func (p *parker) run(ctx context.Context) {
 		if p.stores.Load() == nil || p.commandFormat() < queuestate.V2 {
 			return clock.Wake{On: woken}
 		}
+
 		worked, err := p.pass(ctx)
 		untilTrim, trimErr := p.trimStore(ctx)
 		switch err = errors.Join(err, trimErr); {
@@ -154,6 +158,7 @@ func (p *parker) run(ctx context.Context) {
 		case worked:
 			return clock.Wake{After: time.Nanosecond}
 		}
+
 		_ = clock.Sleep(ctx, p.env.Clock, parkIdle, nil) // the loop checks ctx
 		return clock.Wake{On: woken, After: untilTrim}
 	})
@@ -205,10 +210,12 @@ func (p *parker) park(ctx context.Context, plan parkPlan) (bool, error) {
 	if plan.parking {
 		return true, p.flush(ctx, plan.queue, false)
 	}
+
 	tasks, err := p.readBodies(plan.delayed, p.env.Admit.Limit.Quarter(parkBytes), p.queues[plan.queue].tooLarge)
 	if err != nil || len(tasks) == 0 {
 		return false, err
 	}
+
 	// Parking records wait for the store, so none begins while that has no majority.
 	if _, _, err := p.query(ctx, postponed.Query{}); err != nil {
 		return false, err
@@ -238,6 +245,7 @@ func (p *parker) flush(ctx context.Context, queue queuestate.Token, first bool) 
 	if len(tasks) == 0 {
 		return nil
 	}
+
 	all := itemsOf(tasks)
 	absent := first
 	tasks, err := p.readBodies(tasks, parkBytes, map[storage.Offset]bool{})
@@ -247,6 +255,7 @@ func (p *parker) flush(ctx context.Context, queue queuestate.Token, first bool) 
 		}
 		absent = first && raftlog.OutcomeOf(err) != raftlog.OutcomeUnknown
 	}
+
 	if absent || err == nil { // without an error, all are too large for any leader to have stored them
 		err = errors.Join(err, p.submit(ctx, queuestate.Op{Kind: queuestate.Unpark, Queue: queue, Items: all}))
 	}
@@ -279,8 +288,9 @@ func (p *parker) readBodies(tasks []queuestate.Task, maxBytes int, tooLarge map[
 			}
 			t.Body = string(read.record(t.Offset))
 		}
+
 		batch = append(batch, t)
-		size = size + len(t.Body)
+		size += len(t.Body)
 	}
 	return batch, nil
 }
@@ -291,11 +301,13 @@ func (p *parker) resume(ctx context.Context, plan parkPlan) (bool, error) {
 	if query.Shelf.ID == 0 {
 		return false, nil
 	}
+
 	query.Bytes = p.env.Admit.Limit.Half(query.Bytes) // the tasks return in one command
 	tasks, next, err := p.query(ctx, query)
 	if err != nil {
 		return false, err
 	}
+
 	p.queues[plan.queue].blocked = len(tasks) == 0 && next != 0 && next <= query.Now
 	if len(tasks) == 0 && next == query.Shelf.Next {
 		return false, nil
@@ -328,11 +340,15 @@ func (p *parker) trimStore(ctx context.Context) (_ time.Duration, err error) {
 	if wait := p.trimAt.Sub(clock.System().Now()); wait > 0 {
 		return wait, nil
 	}
+
+	// The command is that of the previous call. A backup reads the queues before the store, which must still have their
+	// tasks then.
 	if !bytes.Equal(p.trim, p.trimmed) {
 		if err = p.propose(ctx, p.trim); err == nil {
 			p.trimmed = p.trim
 		}
 	}
+
 	p.view(func(st *queuestate.State) {
 		if st.Parks != 0 {
 			p.trim = postponed.Trim(p.leader.Partition().Index, st)
@@ -360,6 +376,7 @@ func (p *parker) open(ctx context.Context) error {
 	if p.store != nil {
 		return nil
 	}
+
 	const defaultReplicas = 3
 	t, err := p.env.Meta.TopicByIncarnation(p.leader.Partition().Incarnation)
 	if err != nil {
@@ -369,6 +386,7 @@ func (p *parker) open(ctx context.Context) error {
 	if replicas == defaultReplicas || t.MinReplicas != 0 {
 		replicas = 0 // which also suits a cluster that has lost members
 	}
+
 	name := postponed.TopicOf(t.Incarnation)
 	if p.store, err = p.stores.Load().Open(ctx, reserved.Postponed, strings.TrimPrefix(name, reserved.PostponedPrefix), replicas); err != nil {
 		return err

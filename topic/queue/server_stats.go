@@ -38,6 +38,7 @@ type loads struct {
 func (s *Service) Internals() status.QueueLoads {
 	all := status.QueueLoads{Jobs: map[labeled.Key]status.Jobs{}, Finished: s.loads.finished.All()}
 	now := s.env.Time.Now()
+
 	s.loads.mu.Lock()
 	defer s.loads.mu.Unlock()
 	for _, samples := range s.loads.samples {

@@ -47,6 +47,7 @@ func (w *watchers) wait(id queuestate.Token) <-chan struct{} {
 func (w *watchers) wake(queues []*queuestate.Queue, end storage.Offset, in *incoming) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	waiting := 0
 	for _, q := range queues {
 		if c := w.byQueue[q.ID]; c != nil && q.Available(in.leasableEnd(q, end)) > 0 {
@@ -56,6 +57,7 @@ func (w *watchers) wake(queues []*queuestate.Queue, end storage.Offset, in *inco
 			waiting++
 		}
 	}
+
 	if len(w.byQueue) > waiting { // a queue was deleted
 		for id, c := range w.byQueue {
 			close(c)

@@ -10,6 +10,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/internal/once"
@@ -227,6 +229,8 @@ func (s *Service) Delete(ctx context.Context, topicName, name string) (err error
 	if err != nil {
 		return err
 	}
+
+	// The queue has just been found, so ErrNotFound means that an earlier attempt or another caller has deleted it.
 	if _, err := s.call(ctx, home(t), queuestate.Op{Kind: queuestate.Delete, Queue: def.ID}); err != nil && !errors.Is(err, ErrNotFound) {
 		return err
 	}
@@ -362,30 +366,24 @@ func (s *Service) cover(ctx context.Context, t metastore.Topic) error {
 // home returns the partition that holds a topic's catalog.
 func home(t metastore.Topic) ext.Partition { return ext.Partition{Incarnation: t.Incarnation} }
 
-// eachPartition calls f concurrently and stops at the first error.
+// eachPartition calls f concurrently and returns the first error. After that it starts no
+// further call, and waits for those in flight.
 func eachPartition(n int, f func(partition uint32) error) error {
 	if n == 1 {
-		return f(0)
+		return f(0) // spares most acknowledgements a goroutine
 	}
-	var (
-		workers sync.WaitGroup
-		next    atomic.Uint32
-		first   atomic.Pointer[error]
-	)
-	for range min(n, fanOut) {
-		workers.Go(func() {
-			for p := next.Add(1) - 1; int(p) < n && first.Load() == nil; p = next.Add(1) - 1 {
-				if err := f(p); err != nil {
-					first.CompareAndSwap(nil, &err)
-				}
+
+	group, failed := errgroup.WithContext(context.Background())
+	group.SetLimit(fanOut)
+	for p := range n {
+		group.Go(func() error {
+			if failed.Err() != nil {
+				return nil
 			}
+			return f(uint32(p))
 		})
 	}
-	workers.Wait()
-	if err := first.Load(); err != nil {
-		return *err
-	}
-	return nil
+	return group.Wait()
 }
 
 // unchanged gives a failed read the outcome Retry instead of Unknown.

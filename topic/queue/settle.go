@@ -159,9 +159,12 @@ func (q *Queue) settleIn(ctx context.Context, p uint32, op queuestate.Op, first 
 		first.acks = op.Items
 		r = q.exchange(ctx, p, &first, 0)
 	}
+	// An Ack is sent on its own only if the shared request had no effect and may be retried.
 	if op.Kind != queuestate.Ack || (r.err != nil && !unknown(r.err) && !refused(r.err)) {
 		r.verdicts, r.err = q.service.host.Call(ctx, newRequest(q.service.format(), q.partition(p), 0, op))
 	}
+
+	// After a lost response, no later error proves that nothing was settled.
 	repeated := unknown(r.err)
 	if repeated {
 		if r.verdicts, r.err = q.repeat(ctx, p, op); r.err != nil {
@@ -171,6 +174,8 @@ func (q *Queue) settleIn(ctx context.Context, p uint32, op queuestate.Op, first 
 	if r.err != nil {
 		return stale, nil, r.err
 	}
+
+	// The lost attempt may itself have invalidated the receipts.
 	for _, v := range r.verdicts {
 		if v != queuestate.Valid && !(repeated && achieved(op.Kind, v)) {
 			stale.count++
@@ -188,6 +193,7 @@ func (q *Queue) repeat(ctx context.Context, p uint32, op queuestate.Op) ([]byte,
 		!slices.Contains(verdicts, queuestate.Gone) || q.service.newest() < queuestate.V3 {
 		return verdicts, err
 	}
+
 	again, err := q.service.callIn(ctx, queuestate.V3, q.partition(p), queuestate.Op{
 		Kind:  kindRecheck,
 		Queue: op.Queue,

@@ -89,10 +89,11 @@ func appendMessages(b []byte, available int, items []queuestate.Item, records []
 	size := 64
 	for i, attempt := range r.Attempts {
 		if attempt > 0 {
-			n = n + 1
-			size = size + len(records[i]) + 8
+			n++
+			size += len(records[i]) + 8
 		}
 	}
+
 	b = r.Token.Append(codec.AppendUvarints(slices.Grow(b, size), uint64(available)))
 	b = codec.AppendUvarints(b, uint64(n))
 	for i, attempt := range r.Attempts {
@@ -107,6 +108,7 @@ func decodeMessages(f queuestate.Format, from ext.Partition, b []byte) (messages
 	d := newDecoder(b)
 	available = int(d.UvarintMax(queuestate.MaxUnsettled))
 	token := copystate.ReadMark(d)
+
 	messages = make([]Message, d.CountMax(queuestate.MaxUnsettled, 6))
 	for i := range messages {
 		m := &messages[i]
@@ -116,6 +118,7 @@ func decodeMessages(f queuestate.Format, from ext.Partition, b []byte) (messages
 		m.Record = flat.Read(d)
 		m.Receipt = Receipt{from, queuestate.Item{Offset: m.Offset, Lease: token}}
 	}
+
 	if f >= queuestate.V2 {
 		t := timing{queuestate.ReadMillis(d), queuestate.ReadMillis(d), queuestate.ReadMillis(d), queuestate.ReadMillis(d)}
 		for i := range messages {
@@ -138,4 +141,39 @@ func decodeReply(f queuestate.Format, from ext.Partition, b []byte, acks, limit 
 		r.messages, available, r.err = decodeMessages(f, from, b[acks:])
 	}
 	return r, available
+}
+
+// A partitionStatus is the response to kindStatus.
+type partitionStatus struct {
+	Status                            // without Config and Paused
+	definition *queuestate.Definition // nil in V1
+}
+
+// readStatus reads a response to kindStatus, up to the offset that backlogStatus adds.
+func readStatus(d *codec.Decoder, f queuestate.Format) (s partitionStatus) {
+	for _, count := range []*int64{&s.Depth, &s.Leased, &s.Delayed, &s.Failed, &s.Acked, &s.DeadLettered, &s.Removed} {
+		*count = int64(d.Uvarint())
+	}
+	s.OldestAge = duration(queuestate.Millis(d.Uvarint()))
+
+	if f >= queuestate.V2 {
+		s.Discarded = int64(d.Uvarint())
+		if defs := queuestate.ReadDefinitions(d, f); len(defs) == 1 {
+			s.definition = &defs[0]
+		}
+	}
+	if f >= queuestate.V3 {
+		s.Canceled = int64(d.Uvarint())
+	}
+	return s
+}
+
+// settingsInStatus returns the queue's settings from a response to kindStatus in format V2.
+func settingsInStatus(response []byte) (queuestate.Settings, error) {
+	d := newDecoder(response)
+	def := readStatus(d, queuestate.V2).definition
+	if d.Err() != nil || def == nil {
+		return queuestate.Settings{}, queuestate.ErrMalformed
+	}
+	return def.Settings, nil
 }
