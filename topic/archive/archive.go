@@ -258,10 +258,13 @@ func Sync(ctx context.Context, node *stele.Node) error {
 	if err != nil {
 		return err
 	}
+
 	before, err := m.current(ctx)
 	if err == nil && !before.On() && !m.local.HasWriter() {
 		err = ErrOff
 	}
+
+	// Accepted records are in no partition yet, so a point would lack them.
 	if err == nil {
 		err = m.flushIngress(ctx)
 	}
@@ -271,6 +274,8 @@ func Sync(ctx context.Context, node *stele.Node) error {
 	if err != nil {
 		return err
 	}
+
+	// A point also succeeds if records were removed before it could copy them.
 	after, err := m.current(ctx)
 	if err == nil && after.Lost > before.Lost {
 		return fmt.Errorf("%w: %d records were removed before they could be archived", backup.ErrGap, after.Lost-before.Lost)
@@ -281,6 +286,7 @@ func Sync(ctx context.Context, node *stele.Node) error {
 func (m member) flushIngress(ctx context.Context) error {
 	ctx, cancel := clock.WithTimeout(ctx, m.Clock, m.CallTimeout)
 	defer cancel()
+
 	members := m.Meta.Members()
 	errs := make([]error, len(members))
 	var calls sync.WaitGroup
@@ -350,6 +356,7 @@ func Describe(ctx context.Context, node *stele.Node) (Status, error) {
 	if err != nil {
 		return Status{}, err
 	}
+
 	a := m.local.Status().Archive
 	if a == nil {
 		return Status{}, ErrOff

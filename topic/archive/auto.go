@@ -46,6 +46,7 @@ func RestoreAuto(ctx context.Context, node *stele.Node, store Store, cfg backup.
 	if err != nil {
 		return err
 	}
+
 	if err := backup.Internals().Hold(ctx, node); err != nil {
 		return err
 	}
@@ -56,6 +57,7 @@ func RestoreAuto(ctx context.Context, node *stele.Node, store Store, cfg backup.
 			return err
 		}
 	}
+
 	m.Meta.HoldTopics(nil) // a cluster that has run before may yet delete all of its topics
 	if err := m.requireLabel(ctx); err != nil {
 		return err
@@ -103,8 +105,9 @@ func (m member) checkCurrent(ctx context.Context, c *client, refused bool) error
 func (m member) restoreAuto(ctx context.Context, c *client, cfg backup.RestoreConfig) error {
 	state, err := m.local.State()
 	if err != nil || state.History != "" {
-		return err
+		return err // a cluster with a history has run before
 	}
+
 	origin, err := backup.Internals().Origin(ctx, m.node)
 	switch {
 	case err != nil || origin == archiving.OriginSettled:
@@ -112,6 +115,7 @@ func (m member) restoreAuto(ctx context.Context, c *client, cfg backup.RestoreCo
 	case origin == archiving.OriginUnknown:
 		return m.checkUnarchived(ctx, c)
 	}
+
 	s, err := c.contents(ctx)
 	if err != nil {
 		return err
@@ -123,6 +127,7 @@ func (m member) restoreAuto(ctx context.Context, c *client, cfg backup.RestoreCo
 	case restore:
 		return m.restoreLatest(ctx, c, s, cfg)
 	}
+
 	if err := backup.Internals().StartEmpty(ctx, m.node); err != nil {
 		return err
 	}

@@ -47,6 +47,7 @@ func DeleteHistory(ctx context.Context, node *stele.Node, history string, cfg De
 	if !ok {
 		return History{}, ErrOff
 	}
+
 	c := writer.store
 	s, err := c.contents(ctx)
 	if err != nil {
@@ -56,9 +57,12 @@ func DeleteHistory(ctx context.Context, node *stele.Node, history string, cfg De
 	if err != nil {
 		return History{}, err
 	}
+
 	if !slices.Contains(s.names, history) {
 		return History{}, fmt.Errorf("%w: the store has no history %.100q", ErrNoPoint, history)
 	}
+
+	// A history without points has only its name.
 	h, _ := s.named(history)
 	h.Name = history
 	if err := s.checkUnneeded(h, m.cluster(), state.History, m.Time.Now()); err != nil || cfg.DryRun {
@@ -74,6 +78,7 @@ func (s contents) checkUnneeded(h History, cluster, own string, now time.Time) e
 	case h.Name == own:
 		return fmt.Errorf("%w: %s is this cluster's", ErrHistoryNeeded, h.Name)
 	case !written:
+		// Until then, h may be the only one that can be restored.
 		return fmt.Errorf("%w: the store has no point of this cluster yet", ErrHistoryNeeded)
 	case h.ReplacedBy != "":
 		if next, _ := s.named(h.ReplacedBy); now.Sub(next.First.Time).Abs() < replacedFor {
@@ -85,6 +90,7 @@ func (s contents) checkUnneeded(h History, cluster, own string, now time.Time) e
 	case now.Sub(h.Last.Time).Abs() < quietFor:
 		return fmt.Errorf("%w: another cluster may still write %s; stop that, and wait for %v", ErrHistoryNeeded, h.Name, quietFor)
 	}
+
 	for _, older := range s.all {
 		if older.ReplacedBy == h.Name && older.Name != own {
 			return fmt.Errorf("%w: without %s, the older %s would count as current, so delete that first", ErrHistoryNeeded, h.Name, older.Name)
@@ -96,10 +102,12 @@ func (s contents) checkUnneeded(h History, cluster, own string, now time.Time) e
 // deleteHistory keeps what describes the history until the end. A repeated call therefore comes to the same decision.
 func (c *client) deleteHistory(ctx context.Context, h History) error {
 	final := []string{basesOf(h.Name).manifest(h.end), pointsOf(h.Name).manifest(h.end), originKey(h.Name), markersPrefix + h.Name}
+
 	names, err := c.list(ctx, h.Name+"/")
 	if err != nil {
 		return err
 	}
+
 	deletions, deleting := errgroup.WithContext(ctx)
 	deletions.SetLimit(manifestsAtOnce)
 	for _, name := range names {
@@ -111,11 +119,14 @@ func (c *client) deleteHistory(ctx context.Context, h History) error {
 	if err := errors.Join(deletions.Wait(), ctx.Err()); err != nil {
 		return raftlog.Unknown(fmt.Errorf("archive: history %s is partly deleted; repeat the call: %w", h.Name, err))
 	}
+
 	for _, key := range final {
 		if err := c.delete(ctx, key); err != nil {
 			return raftlog.Unknown(err)
 		}
 	}
+
+	// Unlike a bucket, a directory keeps empty folders.
 	if d, ok := c.store.(*dir); ok {
 		d.prune(h.Name)
 	}

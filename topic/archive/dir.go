@@ -93,19 +93,24 @@ func (d *dir) Create(_ context.Context, key string, data []byte) error {
 	if err != nil {
 		return err
 	}
+
 	temporary, err := d.write(data, filepath.Dir(path))
 	if err != nil {
 		return unwritable(err)
 	}
 	defer os.Remove(temporary)
+
 	linked := os.Link(temporary, path)
 	if linked != nil && !errors.Is(linked, fs.ErrExist) {
 		return unwritable(linked)
 	}
+
 	// An object that exists may come from a call that failed before this.
 	for folder := path; folder != filepath.Dir(d.root) && folder != filepath.Dir(folder); {
 		folder = filepath.Dir(folder)
-		if err := durable.SyncDir(folder); err != nil && (folder != filepath.Dir(d.root) || !errors.Is(err, fs.ErrPermission)) {
+		err := durable.SyncDir(folder)
+		foreignParent := folder == filepath.Dir(d.root) && errors.Is(err, fs.ErrPermission)
+		if err != nil && !foreignParent {
 			return err
 		}
 	}
@@ -137,6 +142,7 @@ func (d *dir) write(data []byte, folder string) (path string, err error) {
 	}
 	d.used.Store(true)
 	d.swept.Do(func() { sweep(scratch) })
+
 	f, err := os.CreateTemp(scratch, "")
 	if err != nil {
 		return "", err

@@ -62,6 +62,7 @@ func (q *Query) UnmarshalText(text []byte) error {
 		history, point = "", history
 	}
 	parsed := Query{History: history, Discard: q.Discard}
+
 	if n, err := strconv.ParseUint(point, 10, 64); err == nil && n > 0 {
 		parsed.Number = n
 	} else if t, err := time.Parse(time.RFC3339, point); err == nil && !t.IsZero() {
@@ -73,6 +74,7 @@ func (q *Query) UnmarshalText(text []byte) error {
 			Allowed: `"latest", a number or a time such as 2030-01-02T15:04:05Z, optionally after HISTORY@`,
 		}
 	}
+
 	*q = parsed
 	return nil
 }
@@ -113,6 +115,7 @@ func (c *client) find(ctx context.Context, h *inventory, q Query) (_ Point, err 
 	case n == 0:
 		n = h.points[len(h.points)-1]
 	}
+
 	if err == nil {
 		_, err = h.root(n)
 		err = adviseEarlier(err, Point{History: h.history, Number: n})
@@ -120,6 +123,7 @@ func (c *client) find(ctx context.Context, h *inventory, q Query) (_ Point, err 
 	if err != nil {
 		return Point{}, err
 	}
+
 	p, err := c.point(ctx, h, n)
 	return p, adviseEarlier(err, Point{History: h.history, Number: n})
 }
@@ -160,6 +164,7 @@ func Points(ctx context.Context, store Store, history string) iter.Seq2[Point, e
 			yield(Point{}, err)
 			return
 		}
+
 		points := h.usable()
 		prefetch(ctx, uint64(len(points)), manifestsAtOnce, func(ctx context.Context, i uint64) (Point, error) {
 			return c.point(ctx, h, points[len(points)-1-int(i)])
@@ -188,6 +193,7 @@ func (c *client) named(ctx context.Context, history string) (*inventory, error) 
 			Allowed: "the name of a history",
 		}
 	}
+
 	h, err := c.restorable(ctx, history)
 	if err != nil || len(h.points) > 0 {
 		return h, err

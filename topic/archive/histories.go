@@ -135,6 +135,7 @@ func (c *client) historyFolders(ctx context.Context) ([]string, error) {
 			if err != nil {
 				return nil, err
 			}
+
 			match := historyKey.FindStringSubmatch(key)
 			if match == nil || isForeign(key) {
 				foreign++
@@ -178,6 +179,8 @@ func (c *client) lineage(ctx context.Context, name string) (History, error) {
 	default:
 		return h, err
 	}
+
+	// An intact origin overrides the marker, since it can name the last point of the parent, which needs no clock.
 	o, err := c.origin(ctx, h.Name)
 	switch {
 	case err == nil:
@@ -256,6 +259,9 @@ func (s contents) choose(cluster string, before time.Time) (History, error) {
 	case len(current) == 0:
 		return History{}, s.whyNone()
 	}
+
+	// Go back through the replaced histories while the time precedes the first point. If earlier points have expired, the
+	// time may lie among them, so go back only if the older history lasted beyond it.
 	h := current[0]
 	for range s.all {
 		i := slices.IndexFunc(s.all, func(older History) bool { return older.ReplacedBy == h.Name })

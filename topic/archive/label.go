@@ -52,6 +52,7 @@ func Init(ctx context.Context, store Store, cluster string) error {
 			return raftlog.Refused(fmt.Errorf("archive: mount the directory, or create it if it is new: %w", err))
 		}
 	}
+
 	label, err := c.label(ctx)
 	if err == nil && label == "" {
 		label, err = c.labelNew(ctx, cluster)
@@ -59,6 +60,7 @@ func Init(ctx context.Context, store Store, cluster string) error {
 	if err == nil && label != cluster {
 		return foreignLabel(label, cluster)
 	}
+
 	if d, ok := store.(*dir); ok && err == nil {
 		return d.leaveToOwner()
 	}
@@ -74,6 +76,7 @@ func (c *client) labelNew(ctx context.Context, cluster string) (string, error) {
 	if len(s.all) > 0 && len(s.current(cluster)) == 0 {
 		return "", fmt.Errorf("%w, and has only %s: give %q a location of its own", ErrLabel, describe(s.all), cluster)
 	}
+
 	if err := c.probe(ctx); err != nil {
 		return "", err
 	}
@@ -145,6 +148,7 @@ func (m member) admit(ctx context.Context, c *client) error {
 	if err != nil || label == m.cluster() || (label == "" && !m.requiresLabel()) {
 		return err
 	}
+
 	s, err := m.local.State()
 	if err != nil {
 		return err
@@ -152,12 +156,16 @@ func (m member) admit(ctx context.Context, c *client) error {
 	if s.Number > 0 && c.has(ctx, pointsOf(s.History).manifest(s.Number)) == nil {
 		return nil
 	}
+
+	// Without the last point, any other will do. An unlabeled store may also have only the history that the cluster
+	// continues.
 	own := []string{s.History}
 	refusal := foreignLabel(label, m.cluster())
 	if label == "" {
 		own = append(own, s.Parent)
 		refusal = missingLabel(m.cluster())
 	}
+
 	for _, history := range own {
 		if history == "" {
 			continue

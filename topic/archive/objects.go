@@ -42,6 +42,8 @@ func (c *client) commit(ctx context.Context, f folder, m *manifest) error {
 	if !errors.Is(err, fs.ErrExist) {
 		return err
 	}
+
+	// The object may be from an earlier attempt of this call, whose response was lost.
 	found, err := c.manifest(ctx, f, m.number)
 	if err == nil && found.id != m.id {
 		return fmt.Errorf("%w %s", errTaken, f.manifest(m.number))
@@ -124,6 +126,7 @@ func (u *uploader) Write(b []byte) (int, error) {
 		if len(u.m.tail)+len(rest) > maxTail && cap(u.m.tail) < partBytes {
 			u.m.tail = append(make([]byte, 0, partBytes), u.m.tail...)
 		}
+
 		n := min(len(rest), partBytes-len(u.m.tail))
 		u.m.tail = append(u.m.tail, rest[:n]...)
 		rest = rest[n:]
@@ -137,7 +140,7 @@ func (u *uploader) Write(b []byte) (int, error) {
 func (u *uploader) flush() {
 	key := u.folder.part(part{u.m.number, u.m.id, u.m.parts})
 	data := u.m.tail
-	u.m.parts = u.m.parts + 1
+	u.m.parts++
 	u.m.tail = nil
 	u.uploads.Go(func() error { return u.ensure(u.ctx, key, data) })
 }
@@ -165,6 +168,7 @@ func prefetch[T any](ctx context.Context, n uint64, ahead int, get func(context.
 	return func(yield func(T, error) bool) {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
+
 		var pending []chan result
 		for next := uint64(0); next < n || len(pending) > 0; pending = pending[1:] {
 			for ; next < n && len(pending) < ahead; next++ {

@@ -120,10 +120,12 @@ func (t *turn) beside(ctx context.Context) ([]History, error) {
 	if err != nil || !slices.ContainsFunc(names, func(name string) bool { return name != state.History }) {
 		return nil, err
 	}
+
 	s, err := t.store.contents(ctx)
 	if err != nil {
 		return nil, err
 	}
+	// The writer may have named its history while the store was read.
 	if state, err = t.local.State(); err != nil {
 		return nil, err
 	}

@@ -94,9 +94,11 @@ func (r *reader) checkListing(ctx context.Context, c *client, h *inventory, poin
 			return err
 		}
 	}
+	// The inventory omits a damaged base, so the chain then starts before the one that the state records.
 	if full.began.UnixMilli() < at.BaseTime {
 		return lack{fmt.Errorf("the last full backup of history %s is corrupt or lacks objects", h.history)}
 	}
+
 	listed := map[part]uint64{} // counts, at index 0
 	for _, p := range pointParts {
 		listed[part{p.number, p.id, 0}]++
@@ -122,6 +124,7 @@ func (r *reader) reread(ctx context.Context, c *client, h *inventory, n uint64, 
 			}
 			r.step, r.stop = iter.Pull2(c.check(ctx, f, m))
 		}
+
 		read, err, more := r.step()
 		bytes -= read
 		if err != nil || !more {
@@ -150,6 +153,7 @@ func (r *reader) open(ctx context.Context, c *client, h *inventory, n uint64) (f
 		m, err := c.manifest(ctx, basesOf(h.history), n)
 		return basesOf(h.history), m, err
 	}
+
 	m, err := c.manifest(ctx, pointsOf(h.history), n)
 	if err == nil && m.parts > 0 {
 		if r.parts == nil {

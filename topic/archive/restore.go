@@ -29,6 +29,7 @@ func Restore(ctx context.Context, node *stele.Node, store Store, p Point, cfg ba
 	if err != nil {
 		return backup.Summary{}, err
 	}
+
 	s := source{client: c, point: p}
 	for {
 		chain, err := s.open(ctx)
@@ -158,6 +159,7 @@ func open(ctx context.Context, store Store, p Point) (*archiving.Chain, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	s := source{client: c, point: p}
 	if err := s.locate(ctx); err != nil {
 		return nil, err
@@ -212,11 +214,13 @@ func (s *source) skipDamaged(ctx context.Context) (moved bool, _ error) {
 		delete(without.bases, s.root)
 		older, err := without.root(s.point.Number)
 		if err != nil {
-			break
+			break // there is nothing to fall back to, so a check would be wasted
 		}
+
 		if err := s.verify(ctx, s.h, s.root, s.root); !isUnrestorable(err) {
 			return moved, err
 		}
+
 		s.h = &without
 		s.root = older
 		moved = true
@@ -232,10 +236,12 @@ func (c *client) chain(ctx context.Context, h *inventory, root, n uint64) (*arch
 		}
 		return pointsOf(h.history)
 	}
+
 	last, err := c.manifest(ctx, folderOf(n), n)
 	if err != nil {
 		return nil, err
 	}
+
 	all := func(yield func([]byte, error) bool) {
 		for m, err := range prefetch(ctx, n-root+1, manifestsAtOnce, func(ctx context.Context, i uint64) (*manifest, error) {
 			return c.manifest(ctx, folderOf(root+i), root+i)
@@ -251,6 +257,7 @@ func (c *client) chain(ctx context.Context, h *inventory, root, n uint64) (*arch
 			}
 		}
 	}
+
 	head := func() io.ReadCloser { return newStream(c.content(ctx, folderOf(n), last)) }
 	return &archiving.Chain{ReadCloser: newStream(all), Head: head, Cursor: last.Cursor}, nil
 }
@@ -267,6 +274,7 @@ func Verify(ctx context.Context, store Store, history string) (first, last Point
 	if err != nil {
 		return first, last, err
 	}
+
 	points := h.usable()
 	for i, n := range points {
 		if _, err := h.root(n); err != nil && (i == 0 || points[i-1] != n-1) {
@@ -276,12 +284,15 @@ func Verify(ctx context.Context, store Store, history string) (first, last Point
 			return first, last, err
 		}
 	}
+
 	if _, err := c.marker(ctx, h.history); err != nil {
 		return first, last, err
 	}
+	// Histories of older releases have no origin.
 	if _, err := c.origin(ctx, h.history); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return first, last, err
 	}
+
 	if first, err = c.point(ctx, h, points[0]); err == nil {
 		last, err = c.point(ctx, h, points[len(points)-1])
 	}
@@ -294,6 +305,7 @@ func (c *client) verifyFrom(ctx context.Context, h *inventory, points []uint64) 
 	root := points[0]
 	n := points[len(points)-1]
 	if !h.isRoot(root) {
+		// A base that is listed but unusable is damage, unless it was abandoned.
 		if _, listed := slices.BinarySearch(h.baseNumbers, root); !listed {
 			return nil
 		}
@@ -302,6 +314,7 @@ func (c *client) verifyFrom(ctx context.Context, h *inventory, points []uint64) 
 		}
 		return fmt.Errorf("%w: the store lacks parts of %s", backup.ErrChain, basesOf(h.history).manifest(root))
 	}
+
 	if i := slices.IndexFunc(points[1:], h.isRoot); i >= 0 {
 		n = points[1+i]
 	}

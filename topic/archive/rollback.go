@@ -82,18 +82,24 @@ func CheckRollback(ctx context.Context, node *stele.Node, own Store, p Point, di
 	if err != nil {
 		return err
 	}
+
 	s, err := c.contents(ctx)
 	if err != nil {
 		return err
 	}
+
+	// Within one store, descent shows what is newer.
 	if _, same := s.named(p.History); same {
 		return refuseRollback(successors(s.concerning(m.cluster(), p), p.History), p, discard)
 	}
+
+	// Otherwise only the times do. A history whose last point is unreadable may be newer.
 	heads := newest(slices.DeleteFunc(s.all, func(h History) bool { return !h.mayBeOf(m.cluster()) }))
 	lost := slices.DeleteFunc(slices.Clone(heads), func(h History) bool { return h.Last.Number == h.end && !h.Last.Time.After(p.Time) })
 	if err := refuseRollback(lost, p, discard); err != nil || len(heads) == 0 {
 		return err
 	}
+
 	last := heads[len(heads)-1].Name
 	if err := m.Meta.SetSetting(ctx, supersededKey, last); err != nil {
 		return err
@@ -182,6 +188,7 @@ func refuseRollback(lost []History, p Point, discard string) error {
 	if confirmed {
 		return nil
 	}
+
 	last := lost[len(lost)-1]
 	return fmt.Errorf("%w: it would go back to %s, but history %s has data until %s; to keep that data, restore latest from the archive "+
 		"that has it (-restore-archive latest); to give it up, add -restore-discard %s (Query.Discard)",

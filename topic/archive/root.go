@@ -83,10 +83,12 @@ func (t *turn) locate(ctx context.Context) error {
 	if root == nil || t.state.Number == 0 {
 		return nil
 	}
+
 	key := pointsOf(t.state.History).manifest(t.state.Number)
 	if _, err := t.store.get(ctx, key, maxTail); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+
 	_, err := root.get(ctx, key, maxTail)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil // findLast starts a new history
@@ -94,6 +96,7 @@ func (t *turn) locate(ctx context.Context) error {
 	if err != nil {
 		return rootError(location, err)
 	}
+
 	t.store = root
 	t.misplaced = archiving.Text(misplacedText + location + ": remove the path to stay there, " +
 		"or give it as ?prefix=PATH/ to start a new history")

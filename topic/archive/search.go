@@ -58,23 +58,29 @@ func (c *client) chooseAt(ctx context.Context, s contents, cluster string, befor
 		return chosen, err
 	}
 
+	// Walk from the current history back through those that it replaced, and collect the points that fit.
 	var all []Point
 	var next History // that replaced h
 	h, _ := s.choose(cluster, time.Time{})
 	for range s.all { // a bound, in case markers form a cycle
-		// The last point of a replaced history is followed by the first of the next.
+		// The last point of a replaced history is followed by the first of the next. So it is no candidate if that
+		// first point also ended before the time, or has expired.
 		continued := h.ReplacedBy != "" && h.Name != chosen.Name && (next.First.Number != 1 || !next.First.Until.After(before))
-		i := slices.IndexFunc(s.all, func(older History) bool { return older.ReplacedBy == h.Name })
-		if i < 0 && h.ReplacedBy == "" {
+		previous := slices.IndexFunc(s.all, func(older History) bool { return older.ReplacedBy == h.Name })
+		if previous < 0 && h.ReplacedBy == "" {
 			break // there is no other history
 		}
 
+		// An earlier point may still fit, if the clocks passed the time within h.
 		if !continued || h.Last.Until.After(before) {
 			points, err := c.fitting(ctx, s.inventories[h.Name], before)
 			if err != nil && !errors.Is(err, ErrNoPoint) && !isUnrestorable(err) { // damage to one history hides no other
 				return History{}, err
 			}
-			if n := len(points); n > 0 && points[n-1].Number == h.Last.Number && next.First.Number == 1 {
+
+			// If h's last point fits, so may those that the next history began with while its clocks were ahead.
+			lastFits := len(points) > 0 && points[len(points)-1].Number == h.Last.Number
+			if lastFits && next.First.Number == 1 {
 				later, _, err := c.sample(ctx, s.inventories[next.Name], before)
 				if err != nil && !isUnrestorable(err) {
 					return History{}, err
@@ -83,11 +89,12 @@ func (c *client) chooseAt(ctx context.Context, s contents, cluster string, befor
 			}
 			all = append(points, all...)
 		}
-		if i < 0 {
+
+		if previous < 0 {
 			break
 		}
 		next = h
-		h = s.all[i]
+		h = s.all[previous]
 	}
 
 	if len(all) > 1 {
@@ -113,7 +120,7 @@ func (c *client) fitting(ctx context.Context, h *inventory, before time.Time) (f
 		}
 
 		switch {
-		case p.Until.After(before) || !passed:
+		case p.Until.After(before) || !passed: // p is too late, or the next point is early enough too
 		case next != p.Number+1: // the right point may be one of those
 			return nil, cmp.Or(damage, fmt.Errorf("%w: history %s lacks points %d to %d", backup.ErrChain, h.history, p.Number+1, next-1))
 		default:

@@ -64,6 +64,7 @@ func Open(ctx context.Context, location string) (Store, error) {
 	open := schemes.open[scheme]
 	known := slices.Sorted(maps.Keys(schemes.open))
 	schemes.Unlock()
+
 	switch {
 	case !isURL && location != "":
 		return Dir(location), nil
@@ -74,6 +75,7 @@ func Open(ctx context.Context, location string) (Store, error) {
 		}
 		return nil, &stele.InvalidError{Field: "location", Value: fmt.Sprintf("%.200q", redact(location)), Allowed: allowed}
 	}
+
 	store, err := open(ctx, location)
 	if err != nil {
 		return nil, raftlog.Refused(&storeError{"open", "the store", err})
@@ -218,17 +220,20 @@ func attempt[T any](ctx context.Context, c *client, timeout time.Duration, f fun
 	if ctx.Err() != nil {
 		return none, context.Cause(ctx)
 	}
+
 	select {
 	case c.slots <- struct{}{}:
 	case <-ctx.Done():
 		return none, fmt.Errorf("%d requests have not returned: %w", maxRequests, context.Cause(ctx))
 	}
+
 	var result T
 	done := make(chan error, 1)
 	go func() {
 		defer func() { <-c.slots }()
 		done <- c.site.Do(func() (err error) { result, err = f(ctx); return err })
 	}()
+
 	select {
 	case err := <-done:
 		return result, err
@@ -286,7 +291,7 @@ func (c *client) delete(ctx context.Context, key string) error {
 
 // probe checks that the store refuses to replace an object.
 func (c *client) probe(ctx context.Context) error {
-	for range 2 {
+	for range 2 { // the first call may be the one that creates the object
 		if err := c.create(ctx, probeKey, []byte(magic)); errors.Is(err, fs.ErrExist) {
 			return nil
 		} else if err != nil {

@@ -45,8 +45,10 @@ func (t *turn) start(ctx context.Context, job func(*upkeep)) {
 	u := &t.upkeep
 	recorded := t.state.Upkeep
 	u.busy.Store(true)
+
 	u.running.Go(func() {
 		job(u)
+
 		text := t.misplaced
 		if err := cmp.Or(u.baseErr, u.collectErr); err != nil && ctx.Err() == nil {
 			text = archiving.Text(err.Error())
@@ -55,6 +57,7 @@ func (t *turn) start(ctx context.Context, job func(*upkeep)) {
 		if text != recorded {
 			_, _ = t.change(ctx, func(s *archiving.State) { s.Upkeep = text }) // the next job repeats it
 		}
+
 		urgent := u.broken && u.basePause == 0
 		u.busy.Store(false)
 		if urgent {
@@ -87,15 +90,17 @@ func (t *turn) startBase(ctx context.Context, cut archiving.Cut) {
 		if isDamage(err) {
 			t.reportDamage(ctx, at, err)
 		}
+
 		if err == nil {
 			_, err = t.change(ctx, func(s *archiving.State) {
 				if s.History == at.History {
 					s.BaseTime = m.began.UnixMilli()
 					s.BaseBytes = m.Bytes
-					s.NewBytes = max(s.NewBytes-at.NewBytes, 0)
+					s.NewBytes = max(s.NewBytes-at.NewBytes, 0) // points were added while the base was written
 				}
 			})
 		}
+
 		if err != nil {
 			u.baseErr = fmt.Errorf("take a full backup: %w", err)
 			u.basePause = backoff.Next(u.basePause, t.cfg.Every, time.Hour)
@@ -104,6 +109,7 @@ func (t *turn) startBase(ctx context.Context, cut archiving.Cut) {
 			u.basePause = 0
 			u.broken = false
 		}
+
 		// The writer's copy of the state shows this base after a round.
 		u.nextBase = clock.System().Now().Add(u.basePause + 2*t.cfg.Every)
 	})
@@ -118,9 +124,12 @@ func (t *turn) writeBase(ctx context.Context, at archiving.State, cut archiving.
 	if err != nil {
 		return nil, err
 	}
+
 	if err := store.commit(ctx, bases, m); err != nil {
 		return nil, err
 	}
+
+	// Older backups are deleted in favor of this one, so check what the store has, and not what was sent.
 	if m, err = store.manifest(ctx, bases, at.Number); err != nil {
 		return nil, err
 	}
@@ -132,6 +141,7 @@ func (t *turn) collectIfDue(ctx context.Context) {
 	if t.last == nil || t.upkeep.busy.Load() || clock.System().Now().Before(t.upkeep.nextCollect) {
 		return
 	}
+
 	t.start(ctx, func(u *upkeep) {
 		every := min(t.cfg.Keep/4, maxCollectEvery)
 		u.nextCollect = clock.System().Now().Add(every)
@@ -149,6 +159,7 @@ func (t *turn) pass(ctx context.Context, at archiving.State, every time.Duration
 	if err != nil {
 		return fmt.Errorf("list the objects: %w", err)
 	}
+
 	var unread error
 	if !t.upkeep.broken && !at.Damaged() {
 		unread = t.upkeep.reader.pass(ctx, t.store.patient(nil), h, pointParts, at, every)
@@ -157,6 +168,8 @@ func (t *turn) pass(ctx context.Context, at archiving.State, every time.Duration
 		t.reportDamage(ctx, at, unread)
 		unread = nil
 	}
+
+	// Restores that are in progress get a grace period.
 	cutoff := t.Time.Cutoff(t.cfg.Keep + min(t.cfg.Keep, maxGrace))
 	if t.upkeep.broken || at.Damaged() {
 		cutoff = 0 // an older chain may be the only intact one
@@ -164,6 +177,7 @@ func (t *turn) pass(ctx context.Context, at archiving.State, every time.Duration
 	if err := t.store.collect(ctx, h, pointParts, at.Number, cutoff); err != nil {
 		return fmt.Errorf("delete old objects: %w", err)
 	}
+
 	if unread != nil {
 		return fmt.Errorf("read the archive back: %w", unread)
 	}
@@ -198,10 +212,12 @@ func (t *turn) noteDamage(s *archiving.State, damage error) {
 func (t *turn) dropFailedAttempts(ctx context.Context) {
 	points := pointsOf(t.state.History)
 	parts, _ := t.store.parts(ctx, points)
+
 	// If the claim holds after the listing, none of them is a later writer's.
 	if len(parts) == 0 || t.set(ctx, func(*archiving.State) {}) != nil {
 		return
 	}
+
 	for _, p := range parts {
 		if p.number != 1 || slices.Contains(t.state.Pending, p.id) {
 			continue
@@ -266,12 +282,14 @@ func (c *client) ownerOf(ctx context.Context, h *inventory, f folder, parts []pa
 	if (f == pointsOf(h.history) && id == parts[len(parts)-1].id) || (f == basesOf(h.history) && h.bases[n] != nil) {
 		return id, nil // to read every point would cost more than the few parts of failed attempts
 	}
+
 	if f == basesOf(h.history) && !slices.Contains(h.baseNumbers, n) {
 		// A replaced writer may still upload this base. It must not be able to commit it.
 		if err := c.commit(ctx, f, &manifest{history: h.history, number: n}); err != nil && !errors.Is(err, errTaken) {
 			return id, err
 		}
 	}
+
 	m, err := c.manifest(ctx, f, n)
 	if err != nil {
 		return id, err

@@ -33,6 +33,7 @@ const (
 // watch makes this node the writer whenever there is no healthy one.
 func (a *Archiver) watch(ctx context.Context) {
 	a.awaitVersion(ctx)
+
 	var claim uint64
 	var heard time.Time  // monotonic; when the writer of claim was last healthy
 	var spared time.Time // monotonic; until when it stays if it is alive
@@ -44,8 +45,10 @@ func (a *Archiver) watch(ctx context.Context) {
 				heard = clock.System().Now()
 				spared = heard.Add(takeOverAfter + maxRetry) // an outage may end unseen
 			}
+
 			switch {
 			case s.Claim != 0 && s.Writer != a.Node && clock.System().Now().Sub(heard) < takeOverAfter:
+			// The writer is another node, and was healthy a moment ago.
 			case a.mayTakeOver(ctx, s, &spared):
 				a.takeTurn(ctx, s)
 			default:
@@ -64,6 +67,7 @@ func (a *Archiver) awaitVersion(ctx context.Context) {
 		if err == nil {
 			return
 		}
+
 		if n == 300 { // a new cluster needs a moment too
 			a.Logger.Warn("archiving starts when all nodes have been upgraded", zap.Error(err))
 			waiting.Fail(problem.Subject{}, fmt.Errorf("archiving starts when all nodes have been upgraded: %w", err))
@@ -98,6 +102,7 @@ func (a *Archiver) mayTakeOver(ctx context.Context, s archiving.State, spared *t
 	if vacant && s.Number == 0 {
 		return true
 	}
+
 	key := probeKey
 	if s.Number > 0 {
 		key = pointsOf(s.History).manifest(s.Number)
@@ -109,6 +114,8 @@ func (a *Archiver) mayTakeOver(ctx context.Context, s archiving.State, spared *t
 	if !errors.Is(err, fs.ErrNotExist) {
 		*spared = clock.System().Now().Add(maxRetry + timeoutFor(partBytes))
 	}
+
+	// This node's store lacks the last point, or is unavailable.
 	if _, isMember := a.Meta.Member(s.Writer); isMember && s.Writer != a.Node {
 		return false
 	}
@@ -186,14 +193,17 @@ func (a *Archiver) compare(ctx context.Context, s archiving.State) error {
 	if err := a.hasWitness(ctx, s); !errors.Is(err, errDiffers) {
 		return err
 	}
+
 	if t := a.turn.Load(); t != nil {
 		t.doubt.Store(true)
 		t.rounds.wanted.Broadcast()
 	}
+
 	// The state may be stale, or ahead of the marker.
 	if clock.Sleep(ctx, a.Clock, takeOverAfter, nil) != nil {
 		return nil
 	}
+
 	reading, cancel := clock.WithTimeout(ctx, a.Clock, a.CallTimeout)
 	defer cancel()
 	s, err := a.current(reading)
@@ -213,6 +223,7 @@ func (a *Archiver) hasWitness(ctx context.Context, s archiving.State) error {
 	default:
 		return nil
 	}
+
 	err := a.store.has(ctx, key)
 	if errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("%w: %s", errDiffers, key)

@@ -238,8 +238,9 @@ func (t *turn) fail(ctx context.Context, began time.Time, err error) {
 	}
 	first := t.failing.CompareAndSwap(earlier, &streak{began, clock.System().Now()}) && earlier == nil
 	if ctx.Err() != nil || errors.Is(err, errNotWriter) {
-		return
+		return // the turn is over, which says nothing about the store
 	}
+
 	if first {
 		t.Logger.Warn("cannot write the archive; retrying", zap.Error(err))
 	}
@@ -278,16 +279,21 @@ func (t *turn) round(ctx context.Context) (paused time.Duration, err error) {
 			return 0, err
 		}
 	}
+
+	// The cut needs leases of its own where the standing hold may not keep its records.
 	cfg := archiving.CutConfig{Lease: t.last == nil || !t.local.Holds(t.state) || t.local.Behind(t.state), Base: t.baseDue()}
 	cfg.Exclude = t.state.Exclude
 	if t.last != nil {
 		cfg.Since = t.last.Cursor
 	}
+
 	paused, err = t.point(ctx, cfg)
+	// Only a cut with leases continues past removed records, and counts them as lost.
 	if errors.Is(err, backup.ErrGap) && !cfg.Lease {
 		cfg.Lease = true
 		paused, err = t.point(ctx, cfg)
 	}
+
 	if err == nil {
 		t.collectIfDue(ctx)
 	}
@@ -300,19 +306,25 @@ func (t *turn) point(ctx context.Context, cfg archiving.CutConfig) (paused time.
 	if err != nil {
 		return 0, err
 	}
+
 	info := cut.Info()
 	t.paused += info.Paused
 	forced := t.forcePoint.Swap(false) || cfg.Base
-	if (t.last == nil && len(info.Ends) == 0) || (t.last != nil && t.last.digest == info.Digest && !forced) {
+	nothingYet := t.last == nil && len(info.Ends) == 0
+	unchanged := t.last != nil && t.last.digest == info.Digest && !forced
+	if nothingYet || unchanged {
 		if err = t.recheck(ctx); err == nil {
 			err = t.set(ctx, func(s *archiving.State) { verify(s, info.Began) })
 		}
 	} else {
 		err = t.append(ctx, cut)
 	}
+
+	// Advancing the holds lets retention remove records, so the store must have them first.
 	if err == nil {
 		t.local.Advance(ctx, info.Ends)
 	}
+
 	if err == nil && cfg.Base {
 		t.startBase(ctx, cut)
 	} else {
@@ -336,12 +348,15 @@ func (t *turn) append(ctx context.Context, cut archiving.Cut) error {
 		}
 		t.dropFailedAttempts(ctx)
 	}
+
 	points := pointsOf(t.state.History)
 	store := t.patient(ctx)
 	m, err := store.upload(ctx, points, t.state.Number+1, cut.Info(), cut.Write)
 	if err == nil && m.parts == 0 {
 		store = t.store // a later cut is better, and costs no more
 	}
+
+	// The ID is recorded first, so that a later writer recognizes the point if this one fails after creating it.
 	if err == nil {
 		err = t.set(ctx, func(s *archiving.State) {
 			s.Pending = append(s.Pending[max(len(s.Pending)+1-archiving.MaxPending, 0):], m.id)
@@ -371,6 +386,7 @@ func (t *turn) announce(ctx context.Context) error {
 		if len(others) == 0 {
 			others = t.store.historiesAtRoot(ctx)
 		}
+
 		err = t.set(ctx, func(s *archiving.State) {
 			s.History = name
 			if !restored {
@@ -428,7 +444,7 @@ func (t *turn) advance(ctx context.Context, m *manifest) error {
 }
 
 func (t *turn) noteBreak(s *archiving.State, what string) {
-	s.Breaks = s.Breaks + 1
+	s.Breaks++
 	s.BreakTime = t.Time.Now().UnixMilli()
 	s.Break = archiving.Text(what)
 }
@@ -455,11 +471,13 @@ func (t *turn) readLast(ctx context.Context) (m *manifest, why string, err error
 	if s.Number > 0 {
 		m, err = t.store.manifest(ctx, pointsOf(s.History), s.Number)
 	}
+
 	if errors.Is(err, backup.ErrCorrupt) && t.last != nil && t.last.id == s.Last { // this writer knows how to continue it
 		damage := err
 		m = t.last
 		err = t.set(ctx, func(s *archiving.State) { t.noteDamage(s, damage) })
 	}
+
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil, fmt.Sprintf("the store lacks point %d of history %s", s.Number, s.History), nil
@@ -521,11 +539,14 @@ func (t *turn) findLast(ctx context.Context) (why string, err error) {
 	case s.Epoch != t.Meta.Epoch():
 		return "a forced recovery has ended history " + s.History, nil
 	}
+
 	last, why, err := t.readLast(ctx)
 	if why != "" || err != nil {
 		return why, err
 	}
 	t.last = last
+
+	// A writer may have created the next point, and failed before it advanced the state.
 	next, err := t.store.manifest(ctx, pointsOf(s.History), s.Number+1)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -548,6 +569,7 @@ func (t *turn) continuedByOther(ctx context.Context) (bool, error) {
 	if newest := numbers[len(numbers)-1]; newest != s.Number+1 {
 		return newest > s.Number, nil
 	}
+
 	next, err := t.store.manifest(ctx, pointsOf(s.History), s.Number+1)
 	if isDamage(err) {
 		return true, nil
@@ -561,6 +583,7 @@ func (t *turn) startOver(ctx context.Context, why string) error {
 	if err != nil {
 		return err
 	}
+
 	name := historyName(t.Time.Now(), t.Rand())
 	epoch := t.Meta.Epoch()
 	err = t.set(ctx, func(s *archiving.State) {
@@ -573,6 +596,7 @@ func (t *turn) startOver(ctx context.Context, why string) error {
 		beginHistory(s, name, epoch)
 		t.noteBreak(s, why+"; history "+name+" follows")
 	})
+
 	t.last = nil
 	if err == nil {
 		t.Logger.Error("the archive starts a new history", zap.String("history", name), zap.String("reason", why))
@@ -622,6 +646,7 @@ func (r *rounds) await(ctx context.Context, t archiving.Ticket) archiving.Ticket
 		t.Done = r.success >= t.Round
 		ended := r.ended.Wait()
 		r.mu.Unlock()
+
 		if t.Done {
 			return t
 		}

@@ -308,10 +308,12 @@ func (c *chain) readQueues(d *codec.Decoder) {
 		d.Failf("%v", err)
 		return
 	}
+
 	var names []string
 	for _, q := range m.(*queuestate.State).Queues {
 		names = append(names, q.Name)
 	}
+
 	if p == 0 {
 		c.catalog = names
 	} else if c.previous != (frameKey{frameQueues, "", t, p - 1}) || !slices.Equal(names, c.catalog) {
@@ -376,16 +378,19 @@ func (c *chain) begin(h header) error {
 		return fmt.Errorf("%w: backup %d, taken at %s, does not continue backup %d, taken at %s", ErrChain,
 			c.archives, h.time.UTC().Format(time.RFC3339), c.archives-1, c.header.time.UTC().Format(time.RFC3339))
 	}
+
 	c.header = h
 	c.state = state{}
 	c.previous = frameKey{}
 	c.seen = make([][]extent, len(h.topics))
+
 	for i, t := range h.topics {
 		spans, err := c.trailer.spans(&t, len(t.from))
 		if err != nil {
 			return err
 		}
 		for p, from := range t.from {
+			// Only an increment that is read first, as Verify allows, has no end to continue from.
 			if from != spans[p].end.Offset && (c.archives > 1 || !c.incremental) {
 				return fmt.Errorf("%w: backup %d continues %s/%d at offset %d instead of %d",
 					ErrChain, c.archives, t.name, p, from, spans[p].end.Offset)
@@ -423,6 +428,8 @@ func (c *chain) readEnd(d *codec.Decoder) {
 		d.Failf("the end does not match the header")
 		return
 	}
+
+	// The ranges in the trailer must be those that the batches have covered.
 	for i, e := range c.trailer.topics {
 		for p, s := range e.partitions {
 			x := c.seen[i][p]

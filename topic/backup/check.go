@@ -30,8 +30,8 @@ const (
 
 // charge accounts for a load of some bytes that covers a number of offsets.
 func (r *restore) charge(offsets storage.Offset, bytes int) error {
-	r.offsets = r.offsets + int64(offsets)
-	r.bytes = r.bytes + int64(bytes)
+	r.offsets += int64(offsets)
+	r.bytes += int64(bytes)
 	if (r.offsets-freeOffsets)/offsetsPerByte > r.bytes {
 		return &metastore.InvalidError{
 			Field:   "archives",
@@ -92,11 +92,13 @@ func (r *restore) checkLast(ctx context.Context, c *chain) error {
 	if err != nil {
 		return err
 	}
+
 	for name := range wanted {
 		if t, err := r.Meta.Topic(r.nameOf(name)); err == nil && t.State == metastore.TopicActive && !t.IsSystem() && !reserved.IsHidden(name) {
 			return wrap(stele.ErrTopicExists, "create %q", t.Name)
 		}
 	}
+
 	r.last = &c.trailer
 	if err := r.checkState(ctx, c); err != nil {
 		return err
@@ -165,6 +167,7 @@ func (r *restore) checkKind(t topicHeader) error {
 	if r.cfg.NoRetention {
 		config.Retention = metastore.Retention{}
 	}
+
 	switch {
 	case kind == "" && (to == from || !reserved.Is(to)):
 		return admit.StaysOrdinary(to, config)

@@ -46,13 +46,18 @@ func (p *partitionCopy) begin(ctx context.Context, start, end storage.Offset) er
 	if kept := min(at.Offset, end); kept < p.end.Offset {
 		return fmt.Errorf("%w: a forced recovery replaced the records of %v from offset %d, which were backed up", ErrGap, p, kept)
 	}
+
+	// A topic that is new to the chain loses nothing by starting at its oldest record.
 	if !p.continues {
 		at.Offset = start
 	}
+
 	p.start = max(p.start, start)
 	p.end = at
 	p.first = at.Offset
 	p.target = end
+
+	// Records may have been removed since the previous backup.
 	switch {
 	case start <= at.Offset:
 	case p.snapshotted():
@@ -91,6 +96,7 @@ func (p *partitionCopy) run(ctx context.Context) error {
 		if err := ctx.Err(); err != nil {
 			return wrap(err, "read %v", p)
 		}
+
 		p.w.holds.advance(p.Partition, p.end.Offset)
 		got, err := p.read(ctx, log, readBytes)
 		switch out, _ := errors.AsType[*topic.OutOfRangeError](err); {
@@ -107,6 +113,7 @@ func (p *partitionCopy) run(ctx context.Context) error {
 			return err
 		}
 	}
+
 	p.w.holds.advance(p.Partition, ext.NoHold)
 	return nil
 }
@@ -132,14 +139,17 @@ func (p *partitionCopy) write(got tap.Read) error {
 	if got.Clean > p.target && p.w.isCut() {
 		return fmt.Errorf("%w: the hold on %v expired, and it was compacted beyond offset %d", ErrGap, p, p.target)
 	}
+	// The header says that the topic has no gaps, so a restore would reject them.
 	if got.Clean > p.end.Offset && !p.w.topics[p.topic].HasGaps() {
 		return raftlog.Retry(fmt.Errorf("backup: compaction of %v was turned on as the backup began", p))
 	}
+
 	p.target = max(p.target, got.Clean)
 	batches, end, err := clip(got.Batches, p.end.Offset, p.target)
 	if err != nil {
 		return wrap(err, "read %v", p)
 	}
+
 	p.end.Offset = end
 	p.end.Guard = got.Next.Guard
 	return p.w.out.write(frameBatches, appendNumbers(nil, p.topic, int(p.Index)), batches)
@@ -160,10 +170,12 @@ func clip(data []byte, from, target storage.Offset) (batches []byte, end storage
 		}
 		end = b.BaseOffset() + storage.Offset(b.Count())
 	}
+
 	batches = data[:len(data)-len(rest)]
 	if len(batches) == 0 || first.BaseOffset() >= from {
 		return batches, end, nil
 	}
+
 	tail, err := batchFrom(first, from)
 	return append(tail, batches[len(first.Bytes()):]...), end, err
 }
@@ -175,6 +187,7 @@ func batchFrom(b topic.Batch, from storage.Offset) ([]byte, error) {
 	source := batch.Of(b.Bytes())
 	base := from
 	out.Reset(time.UnixMilli(b.Stamp()))
+
 	for in.Reset(source); in.Next(); {
 		if in.Offset() < from {
 			continue
@@ -187,6 +200,7 @@ func batchFrom(b topic.Batch, from storage.Offset) ([]byte, error) {
 		}
 		out.Append(in.Record())
 	}
+
 	if in.Err() != nil || source.End() != base+storage.Offset(out.Count()) {
 		return nil, fmt.Errorf("%w at offset %d", topic.ErrCorruptBatch, b.BaseOffset())
 	}

@@ -126,6 +126,7 @@ func (c *cutter) setRanges(ctx context.Context, b *writer) error {
 
 // writeHead writes the header of b, and the state at the cut.
 func (c *cutter) writeHead(b *writer) error {
+	// Use the oldest version that can hold the content, so that older releases can restore it.
 	b.out.version = b.header.version()
 	if slices.ContainsFunc(c.frames, func(f frame) bool { return f.kind == frameLedgers }) {
 		b.out.version = version4
@@ -133,6 +134,7 @@ func (c *cutter) writeHead(b *writer) error {
 	if c.clocks != nil {
 		b.out.version = version5
 	}
+
 	err := b.out.write(frameHeader, b.header.encode())
 	for i := 0; i < len(c.frames) && err == nil; i++ {
 		err = b.out.write(c.frames[i].kind, c.frames[i].body)
@@ -231,12 +233,14 @@ func (c *cutter) acquire(ctx context.Context) error {
 	c.byTopic = make([][]*view, len(c.topics))
 	c.attachments = nil
 	c.revisions = nil
+
 	for _, p := range c.copies {
 		v := &view{partitionCopy: p}
 		c.parts[p.Partition] = v
 		c.byTopic[p.topic] = append(c.byTopic[p.topic], v)
 		c.holds.advance(p.Partition, p.end.Offset)
 	}
+
 	for _, t := range c.topics {
 		revision, all := c.Meta.Attachments(t.Incarnation)
 		if len(all) == 1 && all[0].Child == t.Incarnation && c.topicOf(all[0].Parent) != nil {
@@ -244,6 +248,7 @@ func (c *cutter) acquire(ctx context.Context) error {
 		}
 		c.revisions = append(c.revisions, revision)
 	}
+
 	return c.run(ctx, reading(slices.Concat(c.byTopic...), c.readEnd))
 }
 
@@ -414,12 +419,14 @@ func (c *cutter) readEnd(ctx context.Context, v *view) error {
 	}
 	r.Features = cut.SetOf(ext.Relay, ext.Fanout)
 	s, err := c.call(ctx, v.Partition, r, v.paused)
+
 	// The start stays where it was when the hold began, because the queues of step 1
 	// may need those records. Until there are records to copy, there is no hold.
 	from := max(r.From, v.start)
 	if v.slipped = v.delivered != nil && v.end <= from && s.Start > from; v.slipped || v.delivered == nil {
 		v.start = s.Start
 	}
+
 	v.term = s.Term
 	v.end = s.End
 	v.hasQueues = s.Features.Has(ext.Queues)
@@ -500,6 +507,7 @@ func (c *cutter) writeGroups(ctx context.Context) error {
 	groups := map[string]*groupstate.Group{}
 	for _, o := range c.coordinators {
 		for g := range o.late.groups.Groups() {
+			// Offsets come from step 1, unless a transaction in the cut may have moved them since.
 			if !o.late.transactions.MayHaveAdvanced(o.early.transactions, g.Name) {
 				g = o.early.groups.Group(g.Name)
 			}
@@ -537,6 +545,7 @@ func (c *cutter) writeGroups(ctx context.Context) error {
 }
 
 func (c *cutter) writeQueues(context.Context) error {
+	// A dead letter that its target has in the cut must not be sent again after a restore.
 	for _, v := range c.parts {
 		for stream, mark := range v.delivered.Streams() {
 			if from := c.parts[stream.Source]; from != nil && from.queues != nil {
@@ -544,6 +553,8 @@ func (c *cutter) writeQueues(context.Context) error {
 			}
 		}
 	}
+
+	// A change of the catalog may not have reached all partitions, and a backup must have the same queues in each.
 	for _, views := range c.byTopic {
 		catalog := views[0].queues
 		if catalog == nil || len(catalog.Queues) == 0 {
@@ -566,6 +577,7 @@ func (c *cutter) writeAttachments(ctx context.Context) error {
 		if len(parents) != len(children) {
 			return fmt.Errorf("%w: %v and %v", errMoving, parents[0], children[0])
 		}
+
 		a := attachment{child: children[0].topic, parent: parents[0].topic, delay: stored.Delay}
 		for p, parent := range parents {
 			anchor, at := copyPosition(stored, parent, children[p].fanout)
@@ -604,6 +616,7 @@ func (c *cutter) writeUndelivered(context.Context) error {
 			if v == nil {
 				continue
 			}
+
 			body := [][]byte{appendNumbers(nil, v.topic, int(v.Index))}
 			for _, item := range s.Oldest(v.Partition, v.delivered.Last(copystate.Stream{Source: o.Partition, Channel: s.Channel()}), math.MaxInt) {
 				body = append(body, item.Batch)

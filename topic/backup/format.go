@@ -241,6 +241,7 @@ func readHeader(d *codec.Decoder) (h header) {
 	if h.id == (archiveID{}) {
 		d.Failf("the backup has no id")
 	}
+
 	var t topicHeader
 	budget := metastore.MaxClusterPartitions
 	for n := d.Count(1); n > 0 && !d.Failed(); n-- {
@@ -260,6 +261,7 @@ func readHeader(d *codec.Decoder) (h header) {
 		t.config.Partitions = uint32(len(t.from))
 		h.topics = append(h.topics, t)
 	}
+
 	h.readSettings(d)
 	return h
 }
@@ -283,6 +285,7 @@ func (h *topicHeader) appendSettings(b []byte, i int) []byte {
 			b = appendNumbers(appendNumbers(b, i, key), d.Milliseconds())
 		}
 	}
+
 	age(settingMinLag, h.config.MinCompactionLag)
 	age(settingMaxLag, h.config.MaxCompactionLag)
 	if h.config.Properties != "" {
@@ -367,12 +370,14 @@ func readGroup(d *codec.Decoder) groupOffsets {
 	if !groupstate.ValidGroupName(g.group) {
 		d.Failf("group name %q is invalid", g.group)
 	}
+
 	for range d.CountMax(metastore.MaxPartitions, 1) {
 		g.offsets = append(g.offsets, readOffset(d)-1)
 	}
 	if d.Len() == 0 {
 		return g
 	}
+
 	for p := range g.offsets {
 		g.setMetadata(p, d.String(groupstate.MaxMetadata))
 	}
@@ -421,6 +426,7 @@ func (t *trailer) encode() []byte {
 
 func readTrailer(d *codec.Decoder) (t trailer) {
 	d.Fill(t.id[:])
+
 	var e topicEnd
 	budget := metastore.MaxClusterPartitions
 	for n := d.Count(1); n > 0 && !d.Failed(); n-- {
@@ -448,6 +454,7 @@ func parseCursor(c Cursor) (trailer, error) {
 	if c == "" {
 		return trailer{}, nil
 	}
+
 	invalid := &metastore.InvalidError{
 		Field:   "Config.Since",
 		Value:   "a malformed cursor",
@@ -458,6 +465,7 @@ func parseCursor(c Cursor) (trailer, error) {
 	if err != nil || n < 0 || codec.Checksum(b[:n]) != binary.LittleEndian.Uint32(b[n:]) {
 		return trailer{}, invalid
 	}
+
 	d := codec.NewDecoder(b[:n], invalid)
 	d.Version(version1)
 	t := readTrailer(&d)

@@ -27,6 +27,7 @@ type frameWriter struct {
 func (f *frameWriter) write(kind frameKind, parts ...[]byte) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	b := f.buf[:0]
 	n := 0
 	if f.size == 0 {
@@ -39,8 +40,10 @@ func (f *frameWriter) write(kind frameKind, parts ...[]byte) error {
 	for _, p := range parts {
 		b = append(b, p...)
 	}
+
 	f.sum = codec.UpdateChecksum(f.sum, b)
 	f.buf = binary.LittleEndian.AppendUint32(b, f.sum)
+
 	written, err := f.w.Write(f.buf)
 	f.size += int64(written)
 	if err == nil && written < len(f.buf) {
@@ -97,6 +100,7 @@ func (f *frameReader) read() (frameKind, []byte, error) {
 	if _, err := io.ReadFull(f.r, head[:]); err != nil {
 		return 0, nil, f.readError(err)
 	}
+
 	n := int64(binary.LittleEndian.Uint32(head[:]))
 	if n > maxBody {
 		return 0, nil, f.corrupt(fmt.Errorf("a frame of %d bytes", n))
@@ -104,10 +108,12 @@ func (f *frameReader) read() (frameKind, []byte, error) {
 	if frameKind(head[4]) == frameBatches && f.skip != nil {
 		return frameBatches, nil, f.skipBody(n)
 	}
+
 	f.body.Reset()
 	if _, err := io.CopyN(&f.body, f.r, n+4); err != nil {
 		return 0, nil, f.readError(err)
 	}
+
 	body := f.body.Bytes()[:n]
 	sum := f.body.Bytes()[n:]
 	if f.sum = codec.UpdateChecksum(codec.UpdateChecksum(f.sum, head[:]), body); f.sum != binary.LittleEndian.Uint32(sum) {
@@ -128,6 +134,6 @@ func (f *frameReader) skipBody(n int64) error {
 		return f.readError(err)
 	}
 	f.sum = binary.LittleEndian.Uint32(sum[:])
-	f.size = f.size + 5 + n + 4
+	f.size += 5 + n + 4
 	return nil
 }

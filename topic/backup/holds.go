@@ -40,6 +40,7 @@ func (c *cluster) startHolds(ctx context.Context, archive *header) *holds {
 		from:    map[ext.Partition]storage.Offset{},
 		name:    fmt.Sprintf("begun at %s on node %d", archive.time.UTC().Format(time.RFC3339), c.Node),
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	var renewing sync.WaitGroup
 	renewing.Go(func() {
@@ -102,15 +103,18 @@ func (h *holds) renew(ctx context.Context) (left int) {
 // close releases all leases, even if ctx has ended.
 func (h *holds) close(ctx context.Context) {
 	h.stop()
+
 	for p := range h.from {
 		h.from[p] = ext.NoHold
 	}
+
 	patience := stallTimeout
 	if ctx.Err() != nil {
 		patience = h.CallTimeout
 	}
 	ctx, cancel := clock.WithTimeout(context.WithoutCancel(ctx), h.Clock, patience)
 	defer cancel()
+
 	if left := h.renew(ctx); left > 0 && h.Life.Err() == nil {
 		h.Logger.Warn("a backup could not release its holds; they expire in five minutes", zap.Int("partitions", left))
 	}

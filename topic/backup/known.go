@@ -24,10 +24,12 @@ func (headOnly) state() error { return errHeadRead }
 func readHead(known *archiving.Chain) (*chain, error) {
 	r := known.Head()
 	defer r.Close()
+
 	c := &chain{sink: headOnly{}, keep: true, archives: 1}
 	if err := c.readArchive(&frameReader{r: bufio.NewReader(r), number: 1}); err != errHeadRead {
 		return nil, wrap(err, "the last backup")
 	}
+
 	var err error
 	if c.trailer, err = parseCursor(Cursor(known.Cursor)); err != nil || c.trailer.id != c.header.id {
 		return nil, fmt.Errorf("%w: the last backup is not the expected one", ErrChain)
@@ -61,12 +63,15 @@ func scan(known *archiving.Chain, name string, visit func(partition uint32, batc
 	if e == nil {
 		return fmt.Errorf("backup: the last backup lacks %q: %w", name, stele.ErrTopicNotFound)
 	}
+
 	s := &scanner{incarnation: e.incarnation, visit: visit}
 	s.chain.sink = s
 	s.chain.keep = true
 	if err := s.chain.read([]io.Reader{known}); err != nil {
 		return err
 	}
+
+	// The undelivered output of transactions follows the records, as in a restore.
 	for d := range s.chain.state.decoders(frameUndelivered) {
 		t := readIndex(d)
 		p := readIndex(d)

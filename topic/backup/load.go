@@ -52,11 +52,13 @@ func (r *restore) load(ctx context.Context, archives []io.Reader) error {
 	defer cancel(nil)
 	r.loads, r.loading = errgroup.WithContext(ctx)
 	r.sending = semaphore.NewWeighted(maxSending)
+
 	err := r.chain.read(archives)
 	if err == nil {
 		r.sendAll()
 		err = r.loading.Err()
 	}
+
 	if err != nil {
 		cancel(err)
 	}
@@ -73,6 +75,7 @@ func (r *restore) batches(topic int, p uint32, data []byte, end storage.Offset) 
 	if t == nil || !r.wants(h.name) || r.deletedLater(h, p, end) {
 		return r.loading.Err()
 	}
+
 	last := &t.tails[p]
 	if err := r.charge(end-last.end, len(data)); err != nil {
 		return err
@@ -80,6 +83,7 @@ func (r *restore) batches(topic int, p uint32, data []byte, end storage.Offset) 
 	if len(data) >= chunkBytes { // it may be as large as a request can be
 		r.send(t, p)
 	}
+
 	for rest := data; len(rest) > 0; {
 		var b batch.Batch
 		b, rest = batch.Split(rest)
@@ -87,7 +91,8 @@ func (r *restore) batches(topic int, p uint32, data []byte, end storage.Offset) 
 	}
 	last.end = end
 	last.waiting = append(last.waiting, data...)
-	r.pending = r.pending + len(data)
+	r.pending += len(data)
+
 	if len(last.waiting) >= chunkBytes {
 		r.send(t, p)
 	}
@@ -127,11 +132,13 @@ func (r *restore) send(t *stagedTopic, p uint32) {
 	if len(last.waiting) == 0 || r.sending.Acquire(r.loading, weight) != nil {
 		return
 	}
+
 	name := t.Name
 	to := t.partition(p)
 	done := make(chan struct{})
 	t.tails[p] = tail{end: last.end, sent: last.end, stamp: last.stamp, done: done}
-	r.pending = r.pending - len(last.waiting)
+	r.pending -= len(last.waiting)
+
 	r.loads.Go(func() error {
 		defer r.sending.Release(weight)
 		err := r.await(last.done)
@@ -139,6 +146,7 @@ func (r *restore) send(t *stagedTopic, p uint32) {
 			chunk := access.Chunk{From: last.sent, To: last.end, Batches: last.waiting}
 			err = r.bounded(r.loading, func(ctx context.Context) error { return r.loader.Load(ctx, to, chunk) })
 		}
+		// After a failure, done stays open, so that the partition's next chunk is not loaded.
 		if err == nil {
 			close(done)
 		}

@@ -53,6 +53,7 @@ func RestoreOnce(ctx context.Context, node *stele.Node, cfg RestoreConfig, open 
 	if _, err := node.Internals().Await(ctx, call, since.Archive); err != nil {
 		return err
 	}
+
 	for {
 		last, err := c.awaitTurn(ctx)
 		if err != nil || last.state == claimDone {
@@ -95,6 +96,7 @@ func origin(ctx context.Context, node *stele.Node) (archiving.Origin, error) {
 	if err != nil {
 		return 0, err
 	}
+
 	meta := node.Internals().Meta
 	last, err := readClaim(meta)
 	switch {
@@ -107,6 +109,8 @@ func origin(ctx context.Context, node *stele.Node) (archiving.Origin, error) {
 	case len(topics) > 0:
 		return archiving.OriginUnknown, nil
 	}
+
+	// Record that the cluster is new while it is still without topics.
 	if _, err := node.Internals().Await(ctx, "a restore at start", since.Archive); err != nil {
 		return 0, err
 	}
@@ -143,12 +147,14 @@ func (c *cluster) awaitTurn(ctx context.Context) (claim, error) {
 		if err != nil {
 			return claim{}, err
 		}
+
 		last, claimErr := readClaim(c.Meta)
 		beat, _, beatErr := c.Meta.Setting(beatKey)
 		if now := last.String() + beat; now != seen {
 			seen = now
 			silent = 0
 		}
+
 		switch err := errors.Join(claimErr, beatErr); {
 		case last == startedEmpty:
 			return claim{}, fmt.Errorf("%w: it started empty", ErrNotEmpty)
@@ -159,6 +165,7 @@ func (c *cluster) awaitTurn(ctx context.Context) (claim, error) {
 		case last.state != claimRunning || silent >= takeOverAfter:
 			return last, nil
 		}
+
 		if err := clock.Sleep(ctx, c.Clock, beatEvery/4, nil); err != nil {
 			return claim{}, raftlog.Retry(err)
 		}
@@ -198,6 +205,7 @@ func (c *cluster) attempt(ctx context.Context, last claim, cfg RestoreConfig, op
 	running, cancel := context.WithCancelCause(ctx)
 	var beating sync.WaitGroup
 	beating.Go(func() { cancel(c.beat(running, id)) })
+	// One command publishes the topics and ends the claim, so an attempt that was replaced publishes nothing.
 	s, err := c.restore(running, cfg, archives, func(ctx context.Context, topics ...raftlog.Incarnation) error {
 		return swap(ctx, claim{claimRunning, id}, claim{claimDone, id}, topics...)
 	})

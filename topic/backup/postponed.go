@@ -77,6 +77,7 @@ func (r *restore) rewindStores(ctx context.Context) error {
 	for q := range r.queuesOf(&r.chain) {
 		commands[q.topic] = append(commands[q.topic], postponed.Rewind(q.partition, q.decode()))
 	}
+
 	for name, owner := range r.owners {
 		if t := r.staged[name]; t != nil && len(commands[owner]) > 0 {
 			if err := r.appendCommands(ctx, t, commands[owner]...); err != nil {

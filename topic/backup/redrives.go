@@ -56,6 +56,7 @@ func (c *cutter) writeRedrives(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+
 		head := appendNumbers(nil, v.topic, int(v.Index))
 		if slices.ContainsFunc(all, redrive.needsLedger) {
 			ledgers.add(frameLedgers, appendRedrives(head, frameLedgers, all))
@@ -64,7 +65,7 @@ func (c *cutter) writeRedrives(ctx context.Context) error {
 			c.frames.add(frameRedrive, appendRedrives(head, frameRedrive, all))
 		}
 	}
-	c.frames = append(c.frames, ledgers...)
+	c.frames = append(c.frames, ledgers...) // the format has them after all frames of kind frameRedrive
 	return nil
 }
 
@@ -74,7 +75,9 @@ func (c *cutter) redrivesOf(ctx context.Context, v *view) (all []redrive, _ erro
 		if from == nil || !isRedrive(stream) || v.queues == nil || len(v.queues.Queues) == 0 {
 			continue
 		}
+
 		ledger := v.delivered.Ledger(stream)
+		// A forced recovery may have given the offsets beyond end to other letters, which are not settled.
 		end, err := c.resume(ctx, from, ext.Position{Mark: ext.Mark{Epoch: ledger.Epoch, Offset: from.end}})
 		if err != nil {
 			return nil, err
@@ -83,6 +86,7 @@ func (c *cutter) redrivesOf(ctx context.Context, v *view) (all []redrive, _ erro
 		ledger.Epoch = 0
 		all = append(all, redrive{from.topic, stream.Channel, ledger})
 	}
+
 	slices.SortFunc(all, func(a, b redrive) int { return cmp.Or(a.topic-b.topic, cmp.Compare(a.channel, b.channel)) })
 	return all, nil
 }
@@ -130,10 +134,11 @@ func (r *restore) importLedgers(ctx context.Context, to ext.Partition, all []red
 			stream.Source.Incarnation = live.Incarnation
 			x.ledger.Epoch = r.chain.trailer.topics[x.topic].partitions[0].end.Epoch
 		} else {
-			continue
+			continue // the dead-letter topic is neither restored nor present
 		}
 		ledgers[stream] = x.ledger
 	}
+
 	if len(ledgers) == 0 {
 		return nil
 	}
@@ -147,6 +152,7 @@ func (r *restore) mergeLedgers(ctx context.Context, to ext.Partition, all []redr
 		if name := r.chain.header.topics[x.topic].name; from == nil || r.nameOf(name) != name {
 			continue
 		}
+
 		remote := copystate.Remote{
 			Host:   r.source,
 			To:     to,

@@ -42,9 +42,11 @@ func (r *restore) firstRefusal() error {
 // state warns if the restore would fail with the current backup, unless preview has checked the last.
 // In a long chain it checks ever fewer backups.
 func (r *restore) state() error {
+	// After the eighth backup, check only the powers of two.
 	if n := r.chain.archives; r.last != nil || (n > 8 && n&(n-1) != 0) {
 		return nil
 	}
+
 	err := r.firstRefusal()
 	if err == nil {
 		err = r.checkState(r.loading, &r.chain)

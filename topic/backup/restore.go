@@ -106,6 +106,7 @@ func (c *cluster) restore(
 	r := &restore{cluster: c, cfg: cfg, staged: map[string]*stagedTopic{}}
 	r.chain.sink = r
 	r.chain.keep = true
+
 	if err = withoutEffect(r.fill(ctx, archives)); err == nil {
 		err = publish(ctx, r.incarnations()...)
 	}
@@ -113,6 +114,7 @@ func (c *cluster) restore(
 		r.abandon(ctx)
 		return Summary{}, err
 	}
+
 	s := r.chain.summary()
 	s.Topics = nil
 	s.Skipped = r.skipped.Load()
@@ -174,7 +176,7 @@ func (r *restore) fill(ctx context.Context, archives []io.Reader) error {
 	if err := cmp.Or(r.checkNames(&r.chain.trailer), r.firstRefusal()); err != nil {
 		return err
 	}
-	if r.last == nil {
+	if r.last == nil { // otherwise preview has checked it
 		if err := r.checkState(ctx, &r.chain); err != nil {
 			return err
 		}
@@ -371,6 +373,7 @@ func (r *restore) finishPartitions(ctx context.Context) error {
 }
 
 func (r *restore) finishPartition(ctx context.Context, t *stagedTopic, p uint32, s span) error {
+	// No batch reaches the end if all records up to it were removed.
 	if loaded := t.tails[p].end; loaded < s.end.Offset {
 		if err := r.loader.Load(ctx, t.partition(p), access.Chunk{From: loaded, To: s.end.Offset}); err != nil {
 			return err
@@ -381,6 +384,7 @@ func (r *restore) finishPartition(ctx context.Context, t *stagedTopic, p uint32,
 			return err
 		}
 	}
+
 	start, end, err := r.source.Open(&t.Topic, p).Bounds(ctx)
 	if err != nil {
 		return err
@@ -388,6 +392,7 @@ func (r *restore) finishPartition(ctx context.Context, t *stagedTopic, p uint32,
 	if start != s.start || end != s.end.Offset {
 		return fmt.Errorf("it has offsets [%d, %d) instead of [%d, %d)", start, end, s.start, s.end.Offset)
 	}
+
 	zero, err := fetch.Resume(ctx, r.source, t.partition(p), ext.Position{})
 	t.tails[p].end = end
 	t.epochs[p] = zero.Epoch
@@ -403,11 +408,13 @@ func (r *restore) restoreSettings(ctx context.Context) error {
 		if t == nil {
 			continue
 		}
+
 		want.Replicas = t.Config.Replicas
 		want.Retention = t.Config.Retention
 		if want == t.Config {
 			continue
 		}
+
 		steps = append(steps, func(ctx context.Context) (err error) {
 			t.Topic, err = r.Meta.UpdateTopic(ctx, t.Incarnation, func(c *metastore.TopicConfig) { want.Replicas = c.Replicas; *c = want })
 			return wrap(err, "configure %q", r.nameOf(h.name))

@@ -189,6 +189,7 @@ func (r *restore) restoreGroups(ctx context.Context) error {
 			pending[n-1] = append(pending[n-1], g)
 			continue
 		}
+
 		if len(pending) == atOnce {
 			if err := r.runAll(ctx, tasks(pending, r.restoreGroup)); err != nil {
 				return err
@@ -211,12 +212,14 @@ func (r *restore) restoreGroup(ctx context.Context, all []groupOffsets) error {
 			if g.metadata != nil {
 				slots[p].Metadata = g.metadata[p]
 			}
+			// An offset below the start, or none, leaves the group at the oldest record.
 			if s := r.chain.trailer.topics[g.topic].partitions[p]; offset >= s.start {
 				slots[p].Position = ext.Position{Mark: ext.Mark{Epoch: t.epochs[p], Offset: min(offset, s.end.Offset)}}
 			} else if offset >= 0 {
 				skipped += s.start - offset
 			}
 		}
+
 		topics = append(topics, groupstate.Topic{Incarnation: t.Incarnation, Slots: slots})
 		if skipped > 0 {
 			r.skipped.Add(int64(skipped))

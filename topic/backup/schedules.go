@@ -72,12 +72,14 @@ func (r *restore) restoreSchedulers(ctx context.Context) error {
 			})
 		}
 	}
+
 	var moves []schedulestate.Move
 	for i, h := range topics {
 		if t := r.stagedAt(i); t != nil {
 			moves = append(moves, schedulestate.Move{From: h.incarnation, To: t.Incarnation})
 		}
 	}
+
 	for i, h := range topics {
 		if t := r.stagedAt(i); t != nil && schedulestate.Holds(h.name, h.config) {
 			if err := r.appendCommands(ctx, t, schedulestate.Rebind(delivered[i], moves)); err != nil {

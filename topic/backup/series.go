@@ -138,6 +138,8 @@ func (c *seriesCut) Write(ctx context.Context, w io.Writer) (archiving.Written, 
 	if err == nil && c.holds != nil {
 		missed, err = b.missedDeletes(ctx)
 	}
+
+	// An increment without its tombstones would restore deleted keys, so such a topic is copied in full.
 	if len(missed) > 0 && err == nil {
 		restarts := maps.Clone(missed)
 		for _, t := range c.topics { // a store cannot outlive its topic in a restore
@@ -148,9 +150,12 @@ func (c *seriesCut) Write(ctx context.Context, w io.Writer) (archiving.Written, 
 	if err != nil {
 		return archiving.Written{}, err
 	}
+
+	// A copy releases the leases as it goes, and a base still needs them.
 	if !c.cfg.Base {
 		b.holds = c.holds
 	}
+
 	written, err := c.write(ctx, b)
 	written.Missed = slices.Sorted(maps.Keys(missed))
 	return written, err
@@ -248,6 +253,7 @@ func (k *snapshots) get(p ext.Partition, features cut.Set) (cut.Snapshot, bool) 
 	if k == nil {
 		return cut.Snapshot{}, false
 	}
+
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	key := snapshotKey{p, features}
@@ -255,6 +261,7 @@ func (k *snapshots) get(p ext.Partition, features cut.Set) (cut.Snapshot, bool) 
 	if !ok {
 		s, ok = k.earlier[key]
 	}
+
 	if entry, surveyed := k.committed[p]; !ok || !surveyed || s.entry != entry {
 		return cut.Snapshot{}, false
 	}

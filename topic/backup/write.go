@@ -56,14 +56,17 @@ func Write(ctx context.Context, node *stele.Node, w io.Writer, cfg Config) (Summ
 	if w == nil {
 		return Summary{}, &metastore.InvalidError{Field: "w", Value: "nil", Allowed: "a writer"}
 	}
+
 	c, err := connect(ctx, node, "backup.Write")
 	if err != nil {
 		return Summary{}, err
 	}
+
 	b := writer{cluster: c, cfg: cfg, out: frameWriter{w: w, version: version1}, since: since}
 	if err := b.run(ctx); err != nil {
 		return Summary{}, withoutEffect(err)
 	}
+
 	c.noteSuccess(ctx, b.header.time)
 	return summarize(&b.header, &b.trailer, cfg.Since != "", b.out.size, b.lost.Load()), nil
 }
@@ -131,6 +134,7 @@ func (b *writer) finish(ctx context.Context, atOnce int) error {
 	// Retention.Bytes ignores holds, so its topics cannot wait.
 	limit := func(p *partitionCopy) int64 { return min(b.topics[p.topic].Config.Retention.Bytes, 1) }
 	slices.SortStableFunc(b.copies, func(p, q *partitionCopy) int { return cmp.Compare(limit(q), limit(p)) })
+
 	copies, ctx := errgroup.WithContext(ctx)
 	copies.SetLimit(atOnce)
 	for _, p := range b.copies {
@@ -139,6 +143,7 @@ func (b *writer) finish(ctx context.Context, atOnce int) error {
 	if err := copies.Wait(); err != nil {
 		return err
 	}
+
 	if lost := b.lost.Load(); lost > 0 && b.isCut() {
 		if err := b.out.write(frameLost, appendNumbers(nil, lost)); err != nil {
 			return err
@@ -163,6 +168,7 @@ func (b *writer) plan(ctx context.Context) error {
 		return wrap(err, "list topics")
 	}
 	b.addStores()
+
 	b.header.topics = nil
 	for i := range b.topics {
 		t := &b.topics[i]
@@ -186,6 +192,7 @@ func (b *writer) continueTopics() error {
 	b.copies = nil
 	b.header.parent = b.since.id
 	b.trailer = trailer{id: b.header.id}
+
 	for i := range b.topics {
 		t := &b.topics[i]
 		h := &b.header.topics[i]
@@ -196,6 +203,7 @@ func (b *writer) continueTopics() error {
 		if err != nil {
 			return err
 		}
+
 		for p := range spans {
 			h.from = append(h.from, spans[p].end.Offset)
 			b.copies = append(b.copies, &partitionCopy{
@@ -261,6 +269,7 @@ func (b *writer) writeGroup(ctx context.Context, name string) error {
 	if err != nil && !errors.Is(err, stele.ErrGroupNotFound) {
 		return wrap(err, "read group offsets")
 	}
+
 	var all []groupOffsets
 	for _, p := range info.Partitions {
 		i, ok := slices.BinarySearchFunc(b.topics, p.Topic, func(t metastore.Topic, name string) int { return strings.Compare(t.Name, name) })
@@ -272,6 +281,7 @@ func (b *writer) writeGroup(ctx context.Context, name string) error {
 		}
 		all[len(all)-1].offsets[p.Partition] = max(p.Offset, -1)
 	}
+
 	for _, g := range all {
 		if err := b.out.write(frameGroup, g.encode()); err != nil {
 			return err

@@ -53,11 +53,13 @@ func open(ctx context.Context, location string) (archive.Store, error) {
 	if err != nil || folder == "" {
 		return root, err
 	}
+
 	u.Path = ""
 	u.RawPath = ""
 	below := u.Query()
 	below.Set("prefix", folder+"/"+below.Get("prefix"))
 	u.RawQuery = below.Encode()
+
 	store, err := openBucket(ctx, u.String())
 	if err != nil {
 		return nil, err
