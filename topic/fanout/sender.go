@@ -60,6 +60,7 @@ func (s *sender) Next(maxBytes int) (send.Request, error) {
 	if at == (fanstate.Position{}) {
 		at.Mark = s.anchor
 	}
+	// A forced recovery of the parent may have reused offsets, so the child's position is converted first.
 	if at.Epoch != ext.EpochOf(s.leader.Term()) {
 		return send.Request{Send: func(ctx context.Context) (err error) {
 			if at.Mark, err = s.host.Resume(ctx, s.leader.Partition(), at.Mark); err != nil {
@@ -124,6 +125,7 @@ func (s *sender) deliver(ctx context.Context, to fanstate.Position, b batch) err
 	}); err != nil || *s.stored != to {
 		return err
 	}
+
 	s.copied.Add(uint64(b.records))
 	if n := to.Lost - span.From.Lost; n > 0 {
 		s.lost.Add(n)
@@ -134,7 +136,7 @@ func (s *sender) deliver(ctx context.Context, to fanstate.Position, b batch) err
 
 // call makes one attempt at a request to the child and notes the child's position.
 func (s *sender) call(ctx context.Context, r fanstate.Request) error {
-	s.stored = nil
+	s.stored = nil // after an error, the child may or may not have moved
 	r.Revision = s.link.Epoch
 	to := ext.Partition{Incarnation: s.link.Child, Index: s.leader.Partition().Index}
 	response, err := s.host.Call(ctx, ext.Request{To: to, Feature: ext.Fanout, Body: r.Encode(), Once: true})

@@ -34,6 +34,7 @@ func (s *server) Handle(ctx context.Context, body []byte) ([]byte, error) {
 	if err := s.sync(ctx, r.Revision); err != nil || r.Kind == fanstate.KindSync {
 		return nil, err
 	}
+
 	switch {
 	case r.Kind != fanstate.KindDeliver:
 		err = s.leader.Barrier(ctx)
@@ -42,9 +43,11 @@ func (s *server) Handle(ctx context.Context, body []byte) ([]byte, error) {
 	default:
 		err = s.leader.Append(ctx, r.Batch, r.Span.Append(nil))
 	}
+	// After ErrMoved, the sender needs the child's actual position to continue from.
 	if err != nil && !errors.Is(err, fanstate.ErrMoved) {
 		return nil, err
 	}
+
 	if r.Kind == fanstate.KindStatus {
 		status, err := s.status()
 		return status.Encode(), err
@@ -58,6 +61,7 @@ func (s *server) Handle(ctx context.Context, body []byte) ([]byte, error) {
 func (s *server) sync(ctx context.Context, least uint64) error {
 	var stored uint64
 	s.view(func(st *fanstate.State) { stored = st.Revision })
+
 	p := s.leader.Partition()
 	revision, all := s.env.Meta.Attachments(p.Incarnation)
 	if max(stored, revision) < least {
@@ -71,11 +75,13 @@ func (s *server) sync(ctx context.Context, least uint64) error {
 	if revision <= stored {
 		return nil
 	}
+
 	c := fanstate.Sync{Revision: revision}
 	for _, a := range all {
 		if a.Child == p.Incarnation {
 			c.Inbound = a.Epoch
 		} else {
+			// A partition that was added after the attachment has only records that the child must get.
 			c.Children = append(c.Children, fanstate.Child{Epoch: a.Epoch, FromStart: p.Index >= a.Partitions})
 		}
 	}

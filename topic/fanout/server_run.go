@@ -21,6 +21,7 @@ const saveAfter = time.Second
 func (s *server) Run(ctx context.Context) {
 	s.servers.Store(s, nil)
 	defer s.servers.Delete(s)
+
 	var (
 		workers sync.WaitGroup
 		senders = map[metastore.Attachment]context.CancelFunc{}
@@ -34,6 +35,7 @@ func (s *server) Run(ctx context.Context) {
 		s.updateSenders(ctx, senders, &workers)
 		return wake
 	})
+
 	workers.Wait()
 	s.reportDeletion()
 }
@@ -46,12 +48,14 @@ func (s *server) updateSenders(ctx context.Context, senders map[metastore.Attach
 		return slices.IndexFunc(cursors, func(c fanstate.Cursor) bool { return c.Epoch == epoch })
 	}
 	_, all := s.env.Meta.Attachments(s.leader.Partition().Incarnation)
+
 	for a, stop := range senders {
 		if find(a.Epoch) < 0 || slices.ContainsFunc(all, func(b metastore.Attachment) bool { return b.Epoch == a.Epoch && b != a }) {
 			stop()
 			delete(senders, a)
 		}
 	}
+
 	for _, a := range all {
 		if i := find(a.Epoch); i >= 0 && senders[a] == nil {
 			lifetime, stop := context.WithCancel(ctx)
@@ -94,12 +98,13 @@ func (s *server) reportDeletion() {
 	case metastore.TopicRetiring, metastore.TopicRetired:
 		_, end, _ = s.leader.Bounds() // the end of the grace period reports it again
 	}
+
 	cursors, _ := s.cursors()
 	records := backlog(fanstate.Status{End: end, Cursors: cursors})
 	if records == 0 {
 		return
 	}
-	if final {
+	if final { // a soft-deleted topic may still be undeleted
 		s.lost.Add(records)
 	}
 	s.log().Warn("topic was deleted before its children received all records", zap.Uint64("records", records))

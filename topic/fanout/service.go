@@ -86,6 +86,7 @@ func (s *Service) Detach(ctx context.Context, parent, child string) (err error) 
 	if err != nil {
 		return err
 	}
+
 	revision, all := s.env.Meta.Attachments(ids[1])
 	if revision == 0 {
 		return ErrNotAttached
@@ -96,6 +97,7 @@ func (s *Service) Detach(ctx context.Context, parent, child string) (err error) 
 			return err
 		}
 	}
+
 	// Without an attachment, this completes an earlier call whose outcome was unknown.
 	if err := s.awaitChange(ctx, ids[1], ids[0]); err != nil || i >= 0 {
 		return err
@@ -157,6 +159,7 @@ func (s *Service) callAll(ctx context.Context, id storage.Incarnation, r fanstat
 	if err != nil {
 		return nil, err
 	}
+
 	body := r.Encode()
 	responses := make([][]byte, len(t.Partitions))
 	calls, ctx := errgroup.WithContext(ctx)

@@ -56,6 +56,7 @@ func (w *linkWatch) pass() clock.Wake {
 	if len(w.severed) == 0 {
 		return clock.Wake{On: changed}
 	}
+
 	if now.Sub(w.reviewed) >= severedEvery {
 		w.reviewed = now
 		for id, s := range w.severed {
@@ -78,6 +79,8 @@ func (w *linkWatch) observe(c metastore.TopicChange, now time.Time) {
 		w.forget(lineage.Of(id))
 		return
 	}
+
+	// An attachment that ended while both topics exist was detached on purpose.
 	a, ok := w.attached[id]
 	delete(w.attached, id)
 	if ok && c.Old != nil && len(w.severed) < maxSevered && (lineage.Missing(meta, a.Parent) || lineage.Missing(meta, a.Child)) {

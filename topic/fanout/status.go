@@ -67,6 +67,7 @@ func (s *Service) List(ctx context.Context, name string) (list []Attachment, err
 	if err != nil {
 		return nil, err
 	}
+
 	_, all := s.env.Meta.Attachments(ids[0])
 	if len(all) == 0 {
 		return nil, nil
@@ -76,6 +77,7 @@ func (s *Service) List(ctx context.Context, name string) (list []Attachment, err
 	if err != nil {
 		return nil, err
 	}
+
 	for _, stored := range all {
 		a := Attachment{
 			Parent: s.describe(stored.Parent).Name,

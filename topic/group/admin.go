@@ -64,6 +64,7 @@ func (s *Service) List(ctx context.Context) ([]string, error) {
 	} else if err != nil {
 		return nil, err
 	}
+
 	names := make([][]string, len(t.Partitions))
 	err = fetch.Each(ctx, len(names), func(ctx context.Context, i int) error {
 		c := client{Service: s, to: ext.Partition{Incarnation: t.Incarnation, Index: uint32(i)}}
@@ -94,6 +95,7 @@ func (s *Service) Describe(ctx context.Context, group string) (Info, error) {
 	if err != nil {
 		return Info{}, wrap(err, "describe", group)
 	}
+
 	info := s.info(ctx, g)
 	if ctx.Err() != nil {
 		return Info{}, wrap(raftlog.Retry(ctx.Err()), "describe", group)
@@ -147,6 +149,7 @@ func (s *Service) info(ctx context.Context, g *groupstate.Group) Info {
 func (s *Service) progress(ctx context.Context, t *metastore.Topic, slot groupstate.Slot) Partition {
 	ctx, cancel := clock.WithTimeout(ctx, s.env.Clock, boundsWait)
 	defer cancel()
+
 	at, err := fetch.Resume(ctx, s.source, ext.Partition{Incarnation: t.Incarnation, Index: slot.Index}, slot.Position)
 	p := Partition{Topic: t.Name, Partition: slot.Index, Member: uint64(slot.Owner), Offset: at.Offset}
 	if err == nil {
@@ -199,10 +202,12 @@ func (s *Service) move(ctx context.Context, op groupstate.Op, group, name string
 	if err != nil {
 		return err
 	}
+
 	positions, err := s.locate(ctx, &topics[0], to, partitions)
 	if err != nil {
 		return err
 	}
+
 	create := op == groupstate.OpReset
 	c, err := s.client(ctx, group, create)
 	if err != nil {
@@ -223,6 +228,7 @@ func (s *Service) locate(ctx context.Context, t *metastore.Topic, start starts, 
 	if len(partitions) > 0 && slices.Max(partitions) >= n {
 		return out, &topic.NoPartitionError{Topic: t.Name, Partition: slices.Max(partitions), Partitions: n}
 	}
+
 	partitions = slices.Sorted(slices.Values(partitions))
 	for i := range n {
 		if _, listed := slices.BinarySearch(partitions, i); listed || len(partitions) == 0 {
@@ -264,6 +270,7 @@ func (s *Service) DeleteOffsets(ctx context.Context, group, name string) (err er
 	if err != nil {
 		return err
 	}
+
 	c, err := s.client(ctx, group, false)
 	if err != nil {
 		return err

@@ -169,12 +169,15 @@ func (c *Consumer) revokeLocked(k *claim) {
 	if k.revoking || !k.owned() {
 		return
 	}
+
 	k.revoking = true
 	c.releaseIfIdleLocked(k)
 	if !k.owned() {
 		return
 	}
 	c.poller.revoke.set()
+
+	// An application that does not finish must not keep the partition from its next owner.
 	timer := c.service.env.Clock.AfterFunc(c.cfg.RevokeTimeout, func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()

@@ -33,6 +33,7 @@ type committer struct {
 func (c *Consumer) Commit(ctx context.Context) error {
 	return c.commit(ctx, func(want map[*claim]ext.Position) (err error) {
 		for _, k := range c.mu.claims {
+			// During Run, a delivered record may still be in its handler.
 			if k.owned() && !c.mu.inRun {
 				want[k] = k.delivered
 			} else if !k.lost && !k.released {
@@ -56,6 +57,7 @@ func (c *Consumer) CommitRecords(ctx context.Context, records ...Record) error {
 			return invalid.Field(fmt.Sprintf("records[%d]", i), "from elsewhere", "a record that this consumer delivered")
 		}
 	}
+
 	return c.commit(ctx, func(want map[*claim]ext.Position) (err error) {
 		for i := range records {
 			k := records[i].claim
@@ -63,6 +65,7 @@ func (c *Consumer) CommitRecords(ctx context.Context, records ...Record) error {
 			if k.owned() && at.Offset-1 == k.last && at.Before(k.delivered) {
 				at = k.delivered // include the hole that follows
 			}
+			// What was processed before the ownership ended may still be committed, but nothing later.
 			if !k.owned() && k.processed.Before(at) {
 				err = revoked(k.name())
 			} else if want[k].Before(at) {
@@ -92,6 +95,7 @@ func (c *Consumer) commit(ctx context.Context, choose func(want map[*claim]ext.P
 	if err := interrupted(ctx, c.lifetime); err != nil {
 		return wrap(err, "commit", c.cfg.Group)
 	}
+
 	want := map[*claim]ext.Position{}
 	outcome := raftlog.Refused
 	c.mu.Lock()
@@ -99,12 +103,13 @@ func (c *Consumer) commit(ctx context.Context, choose func(want map[*claim]ext.P
 	omitted := choose(want)
 	for k, at := range want {
 		if k.committed.Before(at) {
-			outcome = raftlog.Unknown
+			outcome = raftlog.Unknown // the call has an effect, so an omission is no clean refusal
 		}
 		c.markLocked(k, at)
 	}
 	closed := c.lifetime.Err() != nil // then choose saw no claim as owned
 	c.mu.Unlock()
+
 	err := c.await(ctx, want)
 	if err == nil && closed {
 		err = raftlog.Unknown(ext.Ended(c.lifetime))
@@ -135,14 +140,16 @@ func (c *Consumer) await(ctx context.Context, want map[*claim]ext.Position) (err
 			if !k.committed.Before(at) {
 				delete(want, k)
 			} else if k.lost || (k.released && !c.committer.sending) {
-				err = raftlog.Unknown(revoked(k.name()))
+				err = raftlog.Unknown(revoked(k.name())) // a commit in flight may have been applied
 				delete(want, k)
 			}
 		}
 		c.mu.Unlock()
+
 		if len(want) == 0 {
 			return err
 		}
+
 		select {
 		case <-settled:
 		case <-ctx.Done():

@@ -91,9 +91,12 @@ func (run runner) concurrently(ctx context.Context) error {
 		recovered: make(chan *task),
 		returned:  make(chan struct{}),
 	}
+
 	for d.err == nil {
 		d.step()
 	}
+
+	// Run returns only after its handlers and retries have ended.
 	for d.endRetries(); d.running+d.waiting+len(d.due) > 0; {
 		d.step()
 	}
@@ -133,12 +136,12 @@ func (d *dispatcher) step() {
 	case t := <-d.finished:
 		d.finish(t)
 	case t := <-d.recovered:
-		d.waiting = d.waiting - 1
+		d.waiting--
 		d.due = append(d.due, t)
 		d.reportRetry(&t.record)
 	case <-d.returned:
-		d.running = d.running - 1
-		d.hung = d.hung - 1
+		d.running--
+		d.hung--
 		d.comeBack()
 	case <-revoke:
 		d.endRetries()
@@ -171,16 +174,19 @@ func (d *dispatcher) add(t *task) {
 		w.ctx, w.cancel = k.whileOwned(d.ctx)
 		d.windows[k] = w
 	}
+
 	t.window = w
 	w.tasks = append(w.tasks, t)
 	w.active++
 	d.countQueued(t, 1)
+
 	var previous *task
 	if t.record.Key != nil {
 		t.key = &taskKey{k.partition(), string(t.record.Key)}
 		previous = d.tails[*t.key]
 		d.tails[*t.key] = t
 	}
+
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if previous == nil {
@@ -208,6 +214,7 @@ func (d *dispatcher) startLocked(t *task) {
 			// Only gaps are filled, so that finished records can be committed.
 			w.limit = min(w.limit, w.started)
 		}
+
 		if k.owned() && d.ctx.Err() == nil && t.record.Offset < w.limit {
 			d.updateLocked(k, w)
 			if d.running == d.cfg.Concurrency { // the call before it hangs
@@ -242,8 +249,8 @@ func (d *dispatcher) work(t *task, finished chan<- *task) {
 
 func (d *dispatcher) finish(t *task) {
 	if t.hung {
-		d.hung = d.hung + 1
-		d.unsettled = d.unsettled + 1
+		d.hung++
+		d.unsettled++
 	} else {
 		d.running--
 	}
@@ -259,8 +266,9 @@ func (d *dispatcher) settle(t *task) {
 		d.unsettled--
 	}
 	if t.done = t.processed; !t.done {
-		t.window.limit = min(t.window.limit, t.record.Offset)
+		t.window.limit = min(t.window.limit, t.record.Offset) // the records from this one on are delivered again
 	}
+
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for _, o := range [...]*obstacle{&t.record.claim.failing, &t.record.claim.unlettered} {
@@ -284,6 +292,7 @@ func (d *dispatcher) retireLocked(t *task) *task {
 		delete(d.tails, *t.key)
 	}
 
+	// A commit covers all earlier records, so it stops at the first unfinished one.
 	for len(w.tasks) > 0 && w.tasks[0].done {
 		d.markLocked(k, w.tasks[0].record.after)
 		w.tasks[0] = nil

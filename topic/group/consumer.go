@@ -217,6 +217,7 @@ func (c *Consumer) Close(ctx context.Context) (err error) {
 	if ctx == nil {
 		return topic.ErrNoContext
 	}
+
 	c.mu.Lock()
 	again := c.mu.closing
 	c.mu.closing = true
@@ -226,12 +227,16 @@ func (c *Consumer) Close(ctx context.Context) (err error) {
 	if again {
 		return nil
 	}
+
 	defer c.service.consumers.Add(-1)
 	c.fail(errClosed)
 	err = c.revokeAll(ctx)
+
 	ctx, cancel := c.withGrace(ctx, c.cfg.SessionTimeout)
 	defer cancel()
 	err = cmp.Or(err, c.flush(ctx))
+
+	// The heartbeats stop first, or they would rejoin the group.
 	c.endLifetime()
 	c.running.Wait()
 	c.closeDeadLetter()

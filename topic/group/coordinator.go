@@ -55,18 +55,22 @@ func (c *coordinator) Handle(ctx context.Context, request []byte) (response []by
 		c.view(func(s *groupstate.State) { response = ext.ProbeResponse(&s.History) })
 		return response, nil
 	}
+
 	if !r.Op.IsQuery() {
 		if err := c.env.Meta.Require(r.Needs()); err != nil {
 			return nil, raftlog.Retry(err) // the caller's metadata are ahead
 		}
 		return c.propose(ctx, r)
 	}
+
+	// A deposed leader must neither serve stale offsets nor renew a session.
 	if err := c.leader.Barrier(ctx); err != nil {
 		return nil, err
 	}
 	if r.Op == groupstate.OpHeartbeat {
 		return c.heartbeat(ctx, r)
 	}
+
 	c.view(func(s *groupstate.State) {
 		out := groupstate.Response{Group: s.View(r)}
 		if r.Op == groupstate.OpList {
@@ -100,6 +104,7 @@ func (c *coordinator) propose(ctx context.Context, r groupstate.Request) ([]byte
 			return nil, raftlog.UnknownCause(ctx)
 		}
 	}
+
 	if err != nil {
 		return nil, err
 	}
@@ -187,6 +192,7 @@ func (c *coordinator) Run(ctx context.Context) {
 		revised := c.revised.Wait()
 		commands, wait := c.expire()
 		commands = slices.Concat(commands, c.resizes(), c.deletions())
+
 		_ = fetch.Each(ctx, len(commands), func(ctx context.Context, i int) error {
 			if _, err := c.leader.Propose(ctx, commands[i].Encode()); err == nil {
 				c.announce(commands[i])
@@ -195,6 +201,7 @@ func (c *coordinator) Run(ctx context.Context) {
 			}
 			return nil
 		})
+
 		timer := c.env.Clock.NewTimer(wait)
 		_ = clock.Sleep(ctx, c.env.Clock, minPass, nil)
 		select {
@@ -260,6 +267,7 @@ func (c *coordinator) deletions() (commands []groupstate.Request) {
 			if g.Roster == nil || len(g.Members) > 0 || len(g.Topics) > 0 {
 				continue
 			}
+
 			since, ok := c.vacant[g.Revision]
 			if !ok {
 				since = now()
@@ -289,6 +297,8 @@ func (c *coordinator) resizes() (commands []groupstate.Request) {
 			}
 		}
 	})
+
+	// Offsets are kept while a forced recovery holds back the destruction of data.
 	held := slices.ContainsFunc(c.env.Meta.Recoveries(), func(r metastore.Recovery) bool { return r.DestructionHeld })
 	for _, r := range known {
 		// Only a tombstone proves a deletion: an unknown topic may be new to this node.

@@ -19,6 +19,7 @@ func (d *dispatcher) watch(t *task) {
 	finished := make(chan *task, 1)
 	timer := d.service.env.Clock.NewTimer(limit)
 	defer timer.Stop()
+
 	go d.work(&task{record: r, window: t.window}, finished)
 	select {
 	case call := <-finished:
@@ -28,12 +29,15 @@ func (d *dispatcher) watch(t *task) {
 		return
 	case <-timer.C():
 	}
+
 	err := fmt.Errorf("%w of %v, and has not returned after %v", ErrProcessTimeout, d.cfg.ProcessTimeout, limit)
 	hanging := d.service.env.Problems.Track(problem.ConsumerHung)
 	hanging.Fail(r.claim.subject(r.Offset), err)
 	t.hung = true
 	t.err = r.failed(err)
 	d.finished <- t
+
+	// The call occupies a handler until it returns.
 	<-finished
 	hanging.End()
 	d.returned <- struct{}{}

@@ -75,12 +75,14 @@ func (in *input) Ranges() (ranges []groupstate.Range, err error) {
 		if !k.owned() {
 			return nil, raftlog.Refused(revoked(k.name()))
 		}
+
 		// Offsets may have holes, so only the consumer can tell that a record is skipped.
 		needed := s.from
 		needed.Offset = s.previous + 1
 		if s.from.Before(k.processed) || (s.previous >= 0 && k.processed.Before(needed)) {
 			return nil, outOfOrder(k, s.from.Offset)
 		}
+
 		ranges = append(ranges, groupstate.Range{
 			Partition: k.partition(),
 			Member:    k.member,
@@ -102,6 +104,7 @@ func (in *input) Committed() {
 			k.processed = s.to
 			k.endPassedLocked()
 		}
+
 		if k.delivered.Before(s.to) { // rewound since the records were delivered
 			c.redeliverLocked(k)
 		} else if k.last == s.to.Offset-1 {

@@ -231,6 +231,7 @@ func (c *Consumer) streamFailed() error {
 		c.log.Warn("consumer skipped a lost partition", zap.Stringer("partition", step.Stream.Name()))
 		return nil
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch k := c.claimOfLocked(step.Stream); {
@@ -266,6 +267,8 @@ func (c *Consumer) reportLost(ctx context.Context) error {
 	if len(lost) > 0 {
 		c.log.Warn("consumer lost partitions after a timeout or a seek", zap.Int("partitions", len(lost)))
 	}
+
+	// The entries stay until the callback has returned, so that a Commit in it reports the loss.
 	err := c.onRevoke(ctx, slices.Clone(lost), true)
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -279,10 +282,12 @@ func (c *Consumer) handOver(ctx context.Context) error {
 	c.mu.Lock()
 	claims := c.claimsLocked(func(k *claim) bool { return k.revoking && k.owned() && !k.busy })
 	c.mu.Unlock()
+
 	// A short Poll timeout must not make the callback's commit fail.
 	ctx, cancel := c.withGrace(ctx, c.cfg.RevokeTimeout)
 	defer cancel()
 	err := c.onRevoke(ctx, namesOf(claims), false)
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, k := range claims {

@@ -25,6 +25,7 @@ func (o *obstacle) report(k *claim, kind *problem.Kind, offset storage.Offset, e
 	if !k.owned() || (o.present && o.offset < offset) {
 		return
 	}
+
 	c := k.consumer
 	if o.tracker == nil {
 		o.tracker = c.service.env.Problems.Track(kind)

@@ -19,6 +19,7 @@ func (c *coordinator) Report(l *status.Leader) {
 				if g.Unlisted(t.Incarnation) {
 					continue
 				}
+
 				positions := status.Positions{Topic: t.Incarnation}
 				room -= len(t.Slots)
 				for _, slot := range t.Slots {

@@ -28,6 +28,8 @@ func (s *Service) restore(ctx context.Context, group string, topics []groupstate
 			return groupstate.Request{Op: op, Topics: topics}, s.evictCrashed(ctx, c, g)
 		})
 	}
+
+	// Without topics, only check that the group could be restored.
 	g, err := c.describe(ctx)
 	if err == nil && g != nil && len(g.Members) > 0 {
 		if err = s.evictCrashed(ctx, c, g); err == nil {

@@ -169,16 +169,19 @@ func (run runner) setAside(ctx context.Context, log *zap.Logger, r *Record, f fa
 	k := r.claim
 	err := errors.New("the write has not finished")
 	for tries := 1; ctx.Err() == nil; tries++ {
+		// Report before the attempt, which may block for as long as the topic is unavailable.
 		run.mu.Lock()
 		k.unlettered.report(k, problem.DeadLettersBlocked, r.Offset, fmt.Errorf("group %s, dead-letter topic %s: %w",
 			run.cfg.Group, run.cfg.DeadLetter, err))
 		run.mu.Unlock()
+
 		if err = run.deadLetter(ctx, r, f); err == nil {
 			k.handled.DeadLettered.Add(1)
 			run.reportDeadLetter(k, f.cause)
 			log.Warn("consumer handler failed; the record is dead-lettered", zap.Error(f.cause))
 			return true
 		}
+
 		if tries == 1 && ctx.Err() == nil {
 			log.Warn("cannot append a dead letter; retrying", zap.Error(err))
 		}
@@ -196,6 +199,7 @@ func (run runner) deadLetter(ctx context.Context, r *Record, f failure) error {
 		Rejected:       f.permanent,
 	}
 	run.site.Run(func() { from.Cause = deadletter.Cause(f.cause) })
+
 	limit := topic.MaxRecordSize
 	if t, err := run.service.env.Meta.Topic(run.cfg.DeadLetter); err == nil {
 		if t.Config.Compact { // it was created anew

@@ -36,6 +36,7 @@ func (c *Consumer) Run(ctx context.Context, handler func(context.Context, Record
 	defer c.endTurn(c.cfg.idleTimeout())
 	c.setInRun(true)
 	defer c.setInRun(false)
+
 	run := runner{c, hostcall.NewSite(c.log, "handler"), handler}
 	var err error
 	if c.cfg.Concurrency > 1 || c.cfg.retries() {
@@ -43,6 +44,7 @@ func (c *Consumer) Run(ctx context.Context, handler func(context.Context, Record
 	} else {
 		err = run.inOrder(ctx)
 	}
+
 	if c.open.Err() == nil { // otherwise Close commits
 		ctx, cancel := c.withGrace(ctx, c.cfg.SessionTimeout)
 		defer cancel()

@@ -202,6 +202,7 @@ func (c client) update(ctx context.Context, build func(*groupstate.Group) (group
 		if err != nil {
 			return err
 		}
+
 		r, err := build(g)
 		if err != nil {
 			return err

@@ -32,6 +32,7 @@ func (c *Consumer) join(ctx context.Context) error {
 				Timeout: c.cfg.SessionTimeout,
 			},
 		}
+
 		for i, t := range c.listed {
 			r.Member.Topics = append(r.Member.Topics, t.Incarnation)
 			if g.Topic(t.Incarnation) == nil {
@@ -152,8 +153,8 @@ func (c *Consumer) heartbeat(ctx context.Context, known groupstate.Revision) (gr
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.checkLeaseLocked()
-	c.mu.lease = sent.Add(c.cfg.SessionTimeout)
+	c.checkLeaseLocked()                        // a renewal must not revive claims whose lease has ended meanwhile
+	c.mu.lease = sent.Add(c.cfg.SessionTimeout) // the coordinator counts from the arrival, which is later
 	if r.Group != nil {
 		c.adoptLocked(r.Group.Topics, topics)
 		known = r.Group.Revision
@@ -176,6 +177,7 @@ func (c *Consumer) metadataOf(ctx context.Context, assignment []groupstate.Topic
 		if len(t.Slots) == 0 {
 			continue
 		}
+
 		topics[i], err = meta.TopicByIncarnation(t.Incarnation)
 		if int(t.Slots[len(t.Slots)-1].Index) >= len(topics[i].Partitions) {
 			if err = meta.Barrier(ctx); err == nil {

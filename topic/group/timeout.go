@@ -47,12 +47,14 @@ func (c *Consumer) expectCall(d time.Duration) {
 	if d <= 0 {
 		return
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.stopIdleTimerLocked()
 	if c.mu.closing || c.mu.drivers > 0 {
 		return
 	}
+
 	timer := new(idleTimer)
 	c.mu.idle = timer
 	timer.Stopper = c.service.env.Clock.AfterFunc(d, func() {

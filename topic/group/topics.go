@@ -26,6 +26,7 @@ func (s *Service) findTopics(ctx context.Context, cfg Config) ([]metastore.Topic
 	if !cfg.SkipDeleted || !isDeleted(missing) {
 		return topics, missing
 	}
+
 	topics = nil
 	for _, name := range cfg.Topics {
 		if found, err := s.source.Topics(ctx, name); err == nil {

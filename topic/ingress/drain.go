@@ -81,12 +81,15 @@ func (s *Service) Drain() uint64 {
 	if s.env.Meta.ClusterVersion() < since.Extensions {
 		return uint64(s.spool.Backlog())
 	}
+
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if !g.running {
 		g.running = s.host.Go(s.keepMarker)
 	}
 	pending := min(g.admitting.Load(), 1) // first, since these calls add to the backlog
+
+	// Without the marker, a restart could accept records again.
 	if !g.marked {
 		pending = 1
 	}
@@ -101,12 +104,14 @@ func (s *Service) keepMarker() {
 		defer g.mu.Unlock()
 		g.running = false
 	}()
+
 	f, err := spool.Create(g.fs, g.marker)
 	if err != nil { // the next Drain tries again
 		s.env.Logger.Warn("cannot record the decommission", zap.Error(err))
 		return
 	}
 	_ = f.Close() // it is empty
+
 	ctx, done := context.WithCancel(s.env.Life)
 	defer done()
 	clock.Loop(ctx, s.env.Clock, s.env.Meta.CaughtUp(), func() clock.Wake {

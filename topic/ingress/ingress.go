@@ -193,7 +193,7 @@ func (s *Service) accept(ctx context.Context, name string, partition *uint32, re
 
 	s.accepted.Add(uint64(len(records)))
 	d := Delivery{s, targets, w.Sequence}
-	if disposable {
+	if disposable { // its disk may be discarded, so the local sync is no guarantee
 		return Delivery{}, s.awaitDelivery(ctx, d)
 	}
 	return d, nil
@@ -227,6 +227,8 @@ func (s *Service) awaitMetadata(ctx context.Context) error {
 		if notify.Closed(meta.CaughtUp()) {
 			return meta.Require(since.Extensions)
 		}
+
+		// With a leader in sight, catching up is worth a longer wait.
 		waited := clock.System().Now().Sub(s.opened) - startupGrace
 		if leader, _ := meta.Leader(); (waited >= 0 && leader == 0) || waited >= s.env.CallTimeout {
 			return meta.Require(since.Extensions)

@@ -150,6 +150,8 @@ func (k *coordinator) commit(ctx context.Context, name string, who identity, top
 	if len(topics) > r.Op.MaxTopics() {
 		return errInvalidCommitOffsetSize
 	}
+
+	// A client without a generation is outside the group, unless the group has members and the client names one.
 	if who.generation < 0 {
 		if _, err := k.call(ctx, r); !errors.Is(err, groupstate.ErrActive) || who.id == "" {
 			return commitCodeOf(err)
@@ -195,7 +197,7 @@ func (k *coordinator) commitAs(ctx context.Context, who identity, r groupstate.R
 	}
 
 	defer k.update(g, func() {
-		m.commits = m.commits - 1
+		m.commits--
 		m.heard = now()
 	})
 
@@ -322,6 +324,7 @@ func (c *call) committedPartitions(ctx context.Context, g *groupstate.Group) (to
 		if err != nil || t.State != metastore.TopicActive || !c.may(ctx, Describe, t.Name, "") {
 			continue
 		}
+
 		out := kmsg.OffsetFetchRequestTopic{Topic: t.Name}
 		for _, s := range stored.Slots {
 			if s.Committed() {
@@ -399,6 +402,7 @@ func (k *coordinator) subscribed(ctx context.Context, g *groupstate.Group) (func
 	if g.Holder() == nil {
 		return func(t *metastore.Topic) bool { return len(g.Members) > 0 && !g.Unlisted(t.Incarnation) }, nil
 	}
+
 	var protocolType string
 	var clients []groupstate.Client
 	code := k.with(ctx, g.Name, func(live *liveGroup) int16 {
@@ -411,6 +415,8 @@ func (k *coordinator) subscribed(ctx context.Context, g *groupstate.Group) (func
 	if code != 0 {
 		return nil, refuse(code, "the members are unknown here")
 	}
+
+	// If the subscriptions cannot be decoded, any topic may be in use.
 	topics, ok := subscriptions(protocolType, clients)
 	if !ok && len(clients) > 0 {
 		return nil, groupstate.ErrActive

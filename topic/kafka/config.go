@@ -100,6 +100,7 @@ func (c *Config) complete(listener net.Addr, nodeAddr string) error {
 	if c.Advertise == "" {
 		c.Advertise = defaultAdvertise(listener.String(), nodeAddr)
 	}
+
 	switch _, _, ok := splitAddr(c.Advertise); {
 	case !ok:
 		return invalid.Field("Config.Advertise", fmt.Sprintf("%.80q", c.Advertise), "a host:port that clients can dial")

@@ -302,10 +302,12 @@ func (c *call) readFrame(size int) (*local.Buffer, error) {
 		if err := c.charged.grow(c.ctx, next); err != nil {
 			return nil, err
 		}
+
 		larger := c.frames.get(next)
 		larger.Bytes = append(larger.Bytes, buf.Bytes...)[:next]
 		c.frames.put(buf)
 		buf = larger
+
 		began := now() // waiting for memory does not count against the client
 		c.readWithin(left)
 		if err := c.reading.do(buf.Bytes[have:], func(b []byte) (int, error) { return io.ReadFull(c.in, b) }); err != nil {
@@ -322,6 +324,7 @@ func (c *call) respond() error {
 	if response == nil {
 		return err
 	}
+
 	buf := c.frames.get(c.responseBytes)
 	defer c.frames.put(buf)
 	b := binary.BigEndian.AppendUint32(append(buf.Bytes, 0, 0, 0, 0), uint32(c.correlation))
@@ -329,9 +332,11 @@ func (c *call) respond() error {
 		b = append(b, 0) // no tagged fields
 	}
 	buf.Bytes = response.AppendTo(b)
+
 	c.finish = nil // the client may be slow to read, and only the frame is needed
 	c.releaseRecords()
 	c.uncharge()
+
 	binary.BigEndian.PutUint32(buf.Bytes, uint32(len(buf.Bytes)-4))
 	if err := c.reserved.grow(c.ctx, len(buf.Bytes)); err != nil {
 		return err

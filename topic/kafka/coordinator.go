@@ -112,6 +112,7 @@ func (k *coordinator) locate(ctx context.Context, name string) (*endpoint, *grou
 	if err != nil {
 		return nil, nil, err
 	}
+
 	if holder := g.Holder(); holder != nil {
 		if e := find(v.brokers, holder.Node); e != nil {
 			return e, g, nil
@@ -227,12 +228,14 @@ func (k *coordinator) update(g *liveGroup, f func()) bool {
 // settleLocked follows a change of g. A group without members ends.
 func (k *coordinator) settleLocked(g *liveGroup) {
 	wait := g.tick(now())
-	k.room = k.room + g.size
+
+	k.room += g.size
 	g.size = 0
 	for _, m := range g.members {
 		g.size += m.size()
 	}
 	k.room -= g.size
+
 	if g.timer != nil {
 		g.timer.Stop()
 	}
@@ -243,6 +246,7 @@ func (k *coordinator) settleLocked(g *liveGroup) {
 	} else {
 		g.timer = clock.System().AfterFunc(wait, func() { k.update(g, func() {}) })
 	}
+
 	if len(g.members) == 0 || g.unsaved != nil {
 		notify.Wake(g.wake)
 	}

@@ -127,16 +127,19 @@ func (v *view) next(members []metastore.Member, reports []*access.Report, at tim
 			}
 			continue
 		}
+
 		next.up[m.Node] = true
 		if host, port, ok := splitAddr(r.Addr); ok {
 			next.brokers = append(next.brokers, endpoint{m.Node, host, port, m.Zone})
 		}
 		for _, l := range r.Leads {
+			// A deposed leader may still report itself, with an older term.
 			if l.Term > next.leaders[l.Group].term {
 				next.leaders[l.Group] = leader{m.Node, l.Term}
 			}
 		}
 	}
+
 	// A node that is cut off must keep telling its clients of the others.
 	if 2*len(next.up) > len(members) {
 		next.silent = nil

@@ -114,7 +114,7 @@ func (c *call) fetch(ctx context.Context, req *kmsg.FetchRequest, resp *kmsg.Fet
 // advance counts the records of the last read, and makes the next one begin after them.
 func (p *fetching) advance() {
 	p.from = p.next
-	p.counted = p.counted + p.bytes[1] - p.bytes[0]
+	p.counted += p.bytes[1] - p.bytes[0]
 }
 
 // rewind makes the next read begin at the client's offset.

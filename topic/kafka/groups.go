@@ -26,6 +26,7 @@ func (c *call) describeGroups(ctx context.Context, req *kmsg.DescribeGroupsReque
 		out := &resp.Groups[i]
 		out.Default()
 		out.Group = names[i]
+
 		err := c.checkGroup(ctx, Describe, out.Group)
 		var remote bool
 		if req.IncludeAuthorizedOperations {
@@ -37,6 +38,7 @@ func (c *call) describeGroups(ctx context.Context, req *kmsg.DescribeGroupsReque
 			}
 			remote, err = c.describeGroup(ctx, out, true)
 		}
+
 		out.ErrorCode = groupCodeOf(err)
 		if remote {
 			out.ErrorCode = errNotCoordinator

@@ -59,6 +59,7 @@ func (p *producerIDs) native(ctx context.Context, kafkaID int64) (topic.Producer
 			return 0, raftlog.Retry(ctx.Err())
 		}
 	}
+
 	if id > p.highest.Load() { // another node may have issued it; a new ID is above all of those
 		if _, err := p.issue(ctx); err != nil {
 			return 0, err

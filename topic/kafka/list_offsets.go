@@ -20,6 +20,7 @@ const (
 func (c *call) listOffsets(ctx context.Context, req *kmsg.ListOffsetsRequest, resp *kmsg.ListOffsetsResponse) {
 	ctx, cancel := withTimeout(ctx, 2*electionWait)
 	defer cancel()
+
 	var lookups []func()
 	var early atomic.Int64
 	resp.Topics = make([]kmsg.ListOffsetsResponseTopic, len(req.Topics))
@@ -44,6 +45,7 @@ func (c *call) listOffsets(ctx context.Context, req *kmsg.ListOffsetsRequest, re
 			}
 		}
 	}
+
 	c.each(ctx, len(lookups), func(i int) { lookups[i]() })
 }
 

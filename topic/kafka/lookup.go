@@ -56,12 +56,14 @@ func (c *call) topic(ctx context.Context, op Operation, name string) (*metastore
 		return nil, err
 	}
 	t, err := c.env.Meta.Topic(name)
+	// The topic may just have been created through another node.
 	if err != nil || t.State != metastore.TopicActive {
 		if err := c.catchUp(ctx); err != nil {
 			return nil, err
 		}
 		t, err = c.env.Meta.Topic(name)
 	}
+
 	switch {
 	case err == nil && t.State == metastore.TopicActive:
 		return &t, nil
@@ -95,6 +97,7 @@ func (c *call) route(ctx context.Context, t *metastore.Topic, index int32) (rout
 	if changed, ok := c.host.Leads(p); ok {
 		return route{p, c.env.Node, changed}, nil
 	}
+
 	v, err := c.directory.recent(ctx)
 	if err != nil {
 		return route{}, err

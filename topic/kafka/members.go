@@ -34,6 +34,7 @@ func (c *call) findCoordinator(ctx context.Context, req *kmsg.FindCoordinatorReq
 	default:
 		err = refuse(errInvalidRequest, "coordinator type %d is not supported", req.CoordinatorType)
 	}
+
 	if err != nil {
 		resp.ErrorCode = groupCodeOf(err)
 		resp.ErrorMessage = messageOf(err)
@@ -41,6 +42,7 @@ func (c *call) findCoordinator(ctx context.Context, req *kmsg.FindCoordinatorReq
 		resp.Port = -1
 		return
 	}
+
 	resp.NodeID = brokerID(e.node)
 	resp.Host = e.host
 	resp.Port = e.port
@@ -174,6 +176,7 @@ func (c *call) syncGroup(ctx context.Context, req *kmsg.SyncGroupRequest, resp *
 	for _, a := range req.GroupAssignment {
 		need += int64(len(a.MemberAssignment))
 	}
+
 	reply := make(chan kmsg.SyncGroupResponse, 1)
 	resp.ErrorCode = c.asMember(ctx, req.Group, func(g *liveGroup) int16 {
 		if need > max(c.coordinator.room, 0) {
@@ -184,6 +187,7 @@ func (c *call) syncGroup(ctx context.Context, req *kmsg.SyncGroupRequest, resp *
 	if resp.ErrorCode != 0 {
 		return
 	}
+
 	c.uncharge()
 	select {
 	case *resp = <-reply:
@@ -198,17 +202,20 @@ func (c *call) syncGroup(ctx context.Context, req *kmsg.SyncGroupRequest, resp *
 func (c *call) heartbeat(req *kmsg.HeartbeatRequest) {
 	resp := req.ResponseKind().(*kmsg.HeartbeatResponse)
 	c.answer(resp, nil)
+
 	ctx, cancel := withTimeout(c.ctx, requestTimeout)
 	defer cancel()
 	if resp.ErrorCode = groupCodeOf(c.checkGroup(ctx, Read, req.Group)); resp.ErrorCode != 0 {
 		return
 	}
+
 	beat := func(g *liveGroup) int16 {
 		return g.heartbeat(now(), identityOf(req.MemberID, req.InstanceID, req.Generation))
 	}
 	if code, ok := c.coordinator.withLive(req.Group, beat); ok && code == 0 {
 		return
 	}
+
 	c.finish = func() (kmsg.Response, error) { // an earlier request may change the answer
 		ctx, cancel := withTimeout(c.ctx, requestTimeout)
 		defer cancel()
@@ -222,6 +229,7 @@ func (c *call) leaveGroup(ctx context.Context, req *kmsg.LeaveGroupRequest, resp
 	if req.Version < 3 {
 		req.Members = []kmsg.LeaveGroupRequestMember{{MemberID: req.MemberID}}
 	}
+
 	resp.ErrorCode = c.asMember(ctx, req.Group, func(g *liveGroup) int16 {
 		for _, m := range req.Members {
 			out := kmsg.LeaveGroupResponseMember{MemberID: m.MemberID, InstanceID: m.InstanceID}
@@ -235,6 +243,7 @@ func (c *call) leaveGroup(ctx context.Context, req *kmsg.LeaveGroupRequest, resp
 	if resp.ErrorCode != 0 {
 		return
 	}
+
 	if req.Version < 3 {
 		resp.ErrorCode = resp.Members[0].ErrorCode
 	}

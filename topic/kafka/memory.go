@@ -179,10 +179,12 @@ func (c *claim) shrink(n int) {
 	if n = max(n-freeBytes, 0); n >= c.bytes {
 		return
 	}
+
 	m := c.on
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.setLocked(c, n)
+
 	for again := true; again; { // a claim that leaves the budget makes room for earlier ones
 		over := m.over
 		m.waiters = slices.DeleteFunc(m.waiters, func(w *waiter) bool {

@@ -102,16 +102,20 @@ func (c *call) awaitLeaders(ctx context.Context, topics []*metastore.Topic) *vie
 		if err != nil {
 			return c.directory.current.Load()
 		}
+
 		leaderless := slices.ContainsFunc(topics, func(t *metastore.Topic) bool {
 			return t != nil && slices.ContainsFunc(t.Partitions, func(p metastore.Partition) bool { return v.leaders[p.Group].node == 0 })
 		})
 		if last := c.directory.outage.Load(); !leaderless || (last != nil && now().Sub(*last) < outageMemory) {
 			return v
 		}
+
+		// Remember the outage, so that the next requests do not each wait for an election.
 		if now().Sub(began) >= electionWait {
 			c.directory.outage.Store(new(now()))
 			return v
 		}
+
 		_ = clock.Sleep(ctx, clock.System(), electionPoll, nil)
 	}
 }
@@ -127,10 +131,12 @@ func (v *view) describe(t *metastore.Topic) []kmsg.MetadataResponseTopicPartitio
 		out.Partition = int32(i)
 		out.Leader = -1
 		out.ErrorCode = errLeaderNotAvailable
+
 		if e := v.brokerFor(&t.Partitions[i]); e != nil {
 			out.Leader = brokerID(e.node)
 			out.ErrorCode = 0
 		}
+
 		for _, r := range t.Partitions[i].Replicas {
 			out.Replicas = append(out.Replicas, brokerID(r.Node))
 			if v.up[r.Node] {
@@ -150,6 +156,7 @@ func (c *call) describeCluster(ctx context.Context, req *kmsg.DescribeClusterReq
 		resp.ErrorMessage = new("this is a broker, and there are no controller endpoints")
 		return
 	}
+
 	v := c.awaitLeaders(ctx, nil)
 	resp.ClusterID = c.clusterID()
 	resp.ControllerID = c.controller(v)

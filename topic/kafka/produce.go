@@ -130,6 +130,7 @@ func (c *call) writable(ctx context.Context, req *kmsg.ProduceRequest, name stri
 	case req.Acks < -1 || req.Acks > 1:
 		return nil, refuse(errInvalidRequiredAcks, "acks is %d: want -1, 0 or 1", req.Acks)
 	}
+
 	t, err := c.topic(ctx, Write, name)
 	if err != nil {
 		return nil, err

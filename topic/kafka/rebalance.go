@@ -119,12 +119,14 @@ func restore(at time.Time, r *groupstate.Roster) (g membership) {
 	if r == nil {
 		return g
 	}
+
 	g.generation = int32(r.Generation)
 	g.protocolType = r.ProtocolType
 	g.protocol = r.Protocol
 	for _, c := range r.Clients {
 		g.members = append(g.members, &member{Client: c, heard: at, known: true, synced: true})
 	}
+
 	if len(g.members) > 0 {
 		g.deadline = at.Add(g.patience())
 		g.unsaved = r
@@ -380,9 +382,11 @@ func (g *membership) sync(at time.Time, req *kmsg.SyncGroupRequest, reply chan k
 	case g.phase == joining:
 		return errRebalanceInProgress
 	}
+
 	m.interrupt(at, errRebalanceInProgress)
 	m.sync = reply
 	m.synced = true
+
 	if g.phase == assigning && m == g.members[0] {
 		assignments := make(map[string][]byte, len(g.members))
 		for _, a := range req.GroupAssignment {
@@ -410,15 +414,18 @@ func (g *membership) tick(at time.Time) time.Duration {
 		}
 		return late && !m.synced
 	})
+
 	if g.phase == joining && g.unsaved == nil && !at.Before(g.notBefore) {
 		g.completeJoin(at)
 	}
+
 	wait := maxSession
 	for _, t := range [...]time.Time{g.notBefore, g.deadline} {
 		if at.Before(t) {
 			wait = min(wait, t.Sub(at))
 		}
 	}
+
 	for _, m := range g.members {
 		if g.phase != joining && g.unsaved == nil {
 			g.answer(at, m)

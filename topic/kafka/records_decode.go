@@ -58,6 +58,7 @@ func parseBatch(b []byte) (recordBatch, error) {
 	case be.Uint16(b[offAttributes:])&(attrTransactional|attrControl) != 0:
 		return nil, errTransactions
 	}
+
 	batch := recordBatch(b)
 	id, epoch, sequence := batch.producer()
 	if batch.count() < 1 || (id >= 0 && (epoch < 0 || sequence < 0)) {

@@ -144,6 +144,7 @@ func (w *batchWriter) close() {
 	if w.codec != codecNone {
 		w.compress()
 	}
+
 	b := w.out[w.start:]
 	w.start = -1
 	be.PutUint64(b, uint64(w.base))
@@ -188,6 +189,7 @@ func (w *batchWriter) compress() {
 		_, _ = c.gzip.Write(records) // a Buffer does not fail
 		_ = c.gzip.Close()
 	}
+
 	if c.out.Len() < len(records) {
 		w.out = append(w.out[:w.start+batchHeader], c.out.Bytes()...)
 		w.out[w.start+offAttributes+1] |= byte(w.codec)

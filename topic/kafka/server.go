@@ -46,6 +46,7 @@ func Serve(ctx context.Context, node *stele.Node, l net.Listener, cfg Config) er
 	}
 	closeListener := sync.OnceValue(l.Close)
 	defer closeListener()
+
 	switch {
 	case ctx == nil:
 		return topic.ErrNoContext
@@ -55,6 +56,7 @@ func Serve(ctx context.Context, node *stele.Node, l net.Listener, cfg Config) er
 	if err := cfg.complete(l.Addr(), node.Addr()); err != nil {
 		return err
 	}
+
 	parts, err := awaitNode(ctx, node)
 	if err == nil {
 		err = newServer(node, parts, cfg).serve(ctx, l, closeListener)
@@ -156,6 +158,7 @@ func (s *server) serve(ctx context.Context, l net.Listener, closeListener func()
 	}
 	defer withdraw()
 	defer s.running.Wait()
+
 	var stop context.CancelCauseFunc
 	s.lifetime, stop = context.WithCancelCause(ctx)
 	defer stop(nil)
@@ -178,6 +181,7 @@ func (s *server) serve(ctx context.Context, l net.Listener, closeListener func()
 			pause.Wait(s.lifetime, clock.System(), nil)
 			continue
 		}
+
 		pause = backoff.Request{}
 		if open.Load() >= int64(s.cfg.MaxConnections) {
 			s.log.Warn("too many connections", zap.Stringer("client", c.RemoteAddr()), zap.Int("limit", s.cfg.MaxConnections))
@@ -185,6 +189,7 @@ func (s *server) serve(ctx context.Context, l net.Listener, closeListener func()
 			_ = c.Close()
 			continue
 		}
+
 		open.Add(1)
 		s.running.Go(func() {
 			defer open.Add(-1)

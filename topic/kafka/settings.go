@@ -17,6 +17,7 @@ import (
 
 func (c *call) describeConfigs(ctx context.Context, req *kmsg.DescribeConfigsRequest, resp *kmsg.DescribeConfigsResponse) {
 	_ = c.catchUp(ctx)
+
 	type resource struct {
 		kind kmsg.ConfigResourceType
 		name string
@@ -28,6 +29,7 @@ func (c *call) describeConfigs(ctx context.Context, req *kmsg.DescribeConfigsReq
 			continue
 		}
 		seen[key] = true
+
 		out := kmsg.DescribeConfigsResponseResource{ResourceType: in.ResourceType, ResourceName: in.ResourceName}
 		var err error
 		out.Configs, err = c.describeResource(ctx, in, req.IncludeSynonyms)
@@ -57,6 +59,7 @@ func (c *call) describeResource(
 	case in.ResourceName == "" || in.ResourceType == kmsg.ConfigResourceTypeBrokerLogger:
 		return nil, nil // there are no cluster-wide settings or loggers
 	}
+
 	return slices.DeleteFunc(c.brokerConfigs(), func(e kmsg.DescribeConfigsResponseResourceConfig) bool {
 		return len(in.ConfigNames) > 0 && !slices.Contains(in.ConfigNames, e.Name)
 	}), nil

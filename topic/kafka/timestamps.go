@@ -84,6 +84,7 @@ func (x *timeIndex) add(p ext.Partition, s span, start storage.Offset) {
 	if x.spans == nil || (!known && len(x.spans) >= maxIndexed) {
 		x.spans = map[ext.Partition][]span{}
 	}
+
 	spans = slices.Delete(spans, 0, after(spans, start))
 	i := after(spans, s.from)
 	for ; i < len(spans) && spans[i].from <= s.from; i++ {
@@ -154,6 +155,7 @@ func (s *timeSearch) first(ctx context.Context, target int64) (found match, err 
 	if s.appendTimes {
 		from = likely.Offset
 	}
+
 	found = noMatch
 	err = s.scan(ctx, from, likely.Offset, &target, func(m match) bool {
 		found = m

@@ -21,6 +21,7 @@ func (c *call) describeLogDirs(ctx context.Context, req *kmsg.DescribeLogDirsReq
 	for _, t := range req.Topics {
 		asked[t.Topic] = append(asked[t.Topic], t.Partitions...)
 	}
+
 	dir := kmsg.NewDescribeLogDirsResponseDir()
 	dir.Dir = logDir
 	var name string
@@ -29,6 +30,7 @@ func (c *call) describeLogDirs(ctx context.Context, req *kmsg.DescribeLogDirsReq
 		if req.Topics != nil && !slices.Contains(asked[r.Topic], int32(r.Partition)) {
 			continue
 		}
+
 		if r.Topic != name {
 			name = r.Topic
 			if visible = c.checkTopic(ctx, Describe, name) == nil; visible {
@@ -54,6 +56,7 @@ func (c *call) listReassignments(
 	for _, t := range req.Topics {
 		asked[t.Topic] = append(asked[t.Topic], t.Partitions...)
 	}
+
 	for _, t := range c.node.Topics() {
 		out := kmsg.ListPartitionReassignmentsResponseTopic{Topic: t.Name}
 		for _, p := range t.Partitions {

@@ -218,6 +218,7 @@ func nativeValue(name string, c metastore.TopicConfig) string {
 	case maxLagMillis:
 		return itoa(cmp.Or(c.MaxCompactionLag.Milliseconds(), math.MaxInt64))
 	}
+
 	switch {
 	case !c.Compact:
 		return "delete"
@@ -281,6 +282,7 @@ func (o overrides) withCleanup(c metastore.TopicConfig) metastore.TopicConfig {
 	c.TombstoneAge = 0
 	c.MinCompactionLag = 0
 	c.MaxCompactionLag = 0
+
 	if c.Compact = slices.Contains(policy, "compact"); c.Compact {
 		c.TombstoneAge = max(o.age(tombstoneMillis), metastore.MinRetentionAge)
 		c.MinCompactionLag = o.age(minLagMillis)
@@ -288,6 +290,7 @@ func (o overrides) withCleanup(c metastore.TopicConfig) metastore.TopicConfig {
 			c.MaxCompactionLag = lag
 		}
 	}
+
 	if slices.Contains(policy, "delete") {
 		if n := o.number(retentionBytes); n >= 0 && n <= metastore.MaxRetentionBytes {
 			c.Retention.Bytes = max(n, 1)

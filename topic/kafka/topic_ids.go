@@ -37,6 +37,7 @@ func (c *call) nameOf(ctx context.Context, id topicID) (string, error) {
 	if id == topicID(c.cluster) {
 		return offsetsTopic, nil
 	}
+
 	stale := c.catchUp(ctx)
 	t, err := c.env.Meta.TopicByIncarnation(storage.Incarnation(id))
 	if err == nil && t.State == metastore.TopicActive {
@@ -44,6 +45,7 @@ func (c *call) nameOf(ctx context.Context, id topicID) (string, error) {
 			return t.Name, nil
 		}
 	}
+
 	switch {
 	case errors.Is(err, errTopicDenied):
 		return "", err
@@ -79,6 +81,7 @@ func (c *call) resolveIDs(ctx context.Context, req *kmsg.MetadataRequest) (faile
 		}
 		named = append(named, in)
 	}
+
 	req.Topics = named
 	return failed
 }

@@ -75,6 +75,7 @@ func (c *call) createTopic(ctx context.Context, in *kmsg.CreateTopicsRequestTopi
 	if t.Config, err = c.topicConfig(in, members); err != nil {
 		return t, err
 	}
+
 	if validateOnly {
 		if _, err := c.env.Meta.Topic(in.Topic); err == nil {
 			return t, refuse(errTopicAlreadyExists, "topic %q exists", in.Topic)
@@ -84,6 +85,7 @@ func (c *call) createTopic(ctx context.Context, in *kmsg.CreateTopicsRequestTopi
 		}
 		return t, nil
 	}
+
 	t, err = c.node.CreateTopic(ctx, in.Topic, t.Config)
 	if errors.Is(err, metastore.ErrTopicExists) || errors.Is(err, metastore.ErrTopicDeleting) || is[*metastore.TopicRetiredError](err) {
 		err = refuse(errTopicAlreadyExists, "%v", err)
@@ -210,6 +212,7 @@ func (c *call) deleteTopics(ctx context.Context, req *kmsg.DeleteTopicsRequest, 
 	for _, name := range req.TopicNames { // before version 6
 		req.Topics = append(req.Topics, kmsg.DeleteTopicsRequestTopic{Topic: &name})
 	}
+
 	type key struct {
 		name string
 		id   topicID
@@ -221,6 +224,7 @@ func (c *call) deleteTopics(ctx context.Context, req *kmsg.DeleteTopicsRequest, 
 			resp.Topics = append(resp.Topics, kmsg.DeleteTopicsResponseTopic{Topic: in.Topic, TopicID: in.TopicID})
 		}
 	}
+
 	patience := requestTimeout / 2 // for the archive, in all
 	if req.TimeoutMillis > 0 {
 		patience = min(patience, millis(req.TimeoutMillis))
@@ -238,6 +242,7 @@ func (c *call) deleteTopic(ctx context.Context, out *kmsg.DeleteTopicsResponseTo
 	if byID == (out.Topic != nil) {
 		return refuse(errInvalidRequest, "want either a topic name or a topic ID")
 	}
+
 	if byID {
 		name, err := c.nameOf(ctx, out.TopicID)
 		if err != nil {
@@ -245,6 +250,8 @@ func (c *call) deleteTopic(ctx context.Context, out *kmsg.DeleteTopicsResponseTo
 		}
 		out.Topic = &name
 	}
+
+	// The name may have passed to another topic since the ID was resolved.
 	t, err := c.topic(ctx, Delete, *out.Topic)
 	if byID && (err == errNoPartition || (err == nil && t.Incarnation != out.TopicID)) {
 		return errNoTopicID
@@ -252,6 +259,7 @@ func (c *call) deleteTopic(ctx context.Context, out *kmsg.DeleteTopicsResponseTo
 	if err != nil {
 		return err
 	}
+
 	defer c.deletions.note(t.Name)
 	if byID {
 		return c.host.Delete(ctx, *t)
@@ -266,6 +274,7 @@ func (c *call) createPartitions(ctx context.Context, req *kmsg.CreatePartitionsR
 	for _, in := range req.Topics {
 		named[in.Topic]++
 	}
+
 	for _, in := range req.Topics {
 		t, err := c.topic(ctx, Alter, in.Topic)
 		switch {
@@ -281,6 +290,7 @@ func (c *call) createPartitions(ctx context.Context, req *kmsg.CreatePartitionsR
 		case !req.ValidateOnly:
 			err = c.grow(ctx, t, uint32(in.Count))
 		}
+
 		out := kmsg.CreatePartitionsResponseTopic{Topic: in.Topic}
 		out.ErrorCode, out.ErrorMessage = adminResult(err)
 		resp.Topics = append(resp.Topics, out)
@@ -325,11 +335,13 @@ func (c *call) truncate(ctx context.Context, t *metastore.Topic, in kmsg.DeleteR
 		return topic.NoOffset, err
 	}
 	switch {
+	// Kafka also refuses it if the only policy is "compact".
 	case t.Config.Compact && t.Config.Retention.IsZero():
 		return topic.NoOffset, refuse(errPolicyViolation, "%s does not include delete", cleanupPolicy)
 	case in.Offset < latestOffset:
 		return topic.NoOffset, &topic.OutOfRangeError{Offset: storage.Offset(in.Offset)}
 	}
+
 	start, end, err := c.host.Open(t, p.Index).Bounds(ctx)
 	before := storage.Offset(in.Offset)
 	if in.Offset == latestOffset {

@@ -62,6 +62,7 @@ func (c *coordinator) Handle(ctx context.Context, request []byte) ([]byte, error
 	case r.Op != txnstate.OpWait:
 		return c.propose(ctx, request)
 	}
+
 	var out txnstate.Response
 	c.await(ctx, func(s *txnstate.State) bool {
 		out.Status = s.Progress(r.Mark, r.Items...)
@@ -130,6 +131,7 @@ func (c *coordinator) reserve(ctx context.Context, items []copystate.Item, wait 
 	if short == nil || !wait {
 		return short
 	}
+
 	ctx, cancel := clock.WithTimeout(ctx, c.env.Clock, c.holdTime())
 	defer cancel()
 	if short.share {
@@ -170,6 +172,7 @@ func (c *coordinator) await(ctx context.Context, condition func(*txnstate.State)
 	if ok {
 		return true
 	}
+
 	ctx, cancel := clock.WithTimeout(ctx, c.env.Clock, c.holdTime())
 	defer cancel()
 	c.waiters.Add()
@@ -258,6 +261,7 @@ func (c *coordinator) Settle(to ext.Partition, through copystate.Mark, discarded
 // logProgress removes settled output from the replicated state.
 func (c *coordinator) logProgress(ctx context.Context) clock.Wake {
 	c.waiters.Linger(ctx, c.env.Clock, settleDelay)
+
 	c.mu.Lock()
 	next := clock.Wake{On: c.progressed.Wait()}
 	r := txnstate.Request{Op: txnstate.OpSettle, Mark: c.discarded}
@@ -268,9 +272,12 @@ func (c *coordinator) logProgress(ctx context.Context) clock.Wake {
 	if len(r.Items) == 0 {
 		return next
 	}
+
 	if _, err := c.leader.Propose(ctx, r.Encode()); err != nil {
 		return clock.Wake{After: settleDelay}
 	}
+
+	// A target that has advanced during the proposal still has progress to log.
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, item := range r.Items {

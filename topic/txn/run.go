@@ -91,10 +91,12 @@ func (f Func) check() error {
 func (t *Transactor) step(ctx context.Context, records []group.Record, f func(*Tx, *group.Record) error) ([]group.Record, error) {
 	tx := t.Begin()
 	defer tx.Abort()
+
 	began := now()
 	output := tx.output
 	all := len(records)
 	limit := t.service.env.Admit.Limit
+
 	for ; len(records) > 0 && output.Size() < limit.Quarter(runSize) && now().Sub(began) < runTime; records = records[1:] {
 		output.Save()
 		if err := f(tx, &records[0]); err != nil {
@@ -104,6 +106,7 @@ func (t *Transactor) step(ctx context.Context, records []group.Record, f func(*T
 			}
 			return nil, err
 		}
+
 		if len(records) < all && output.Size() > limit.Half(MaxSize) {
 			output.Restore() // this record's output may fit the transport only in a transaction of its own
 			break
@@ -112,6 +115,7 @@ func (t *Transactor) step(ctx context.Context, records []group.Record, f func(*T
 			return nil, err
 		}
 	}
+
 	err := t.commitWhenRoom(ctx, tx)
 	if errors.Is(err, group.ErrRevoked) || errors.Is(err, admit.ErrReplaced) {
 		return nil, nil // the consumer was rewound

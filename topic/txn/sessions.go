@@ -51,10 +51,12 @@ func (s *sessions) take(ctx context.Context) (*Transactor, error) {
 		if err := s.list(ctx); err != nil {
 			return nil, fmt.Errorf("find the coordinators: %w", err)
 		}
+
 		at, t := s.choose()
 		if t != nil {
 			return t, nil
 		}
+
 		t = &Transactor{service: s.service, home: at}
 		attempt, cancel := clock.WithTimeout(ctx, env.Clock, patience)
 		err := t.open(attempt, txnstate.Request{Op: txnstate.OpOpen, Nonce: env.Rand()})
@@ -63,6 +65,7 @@ func (s *sessions) take(ctx context.Context) (*Transactor, error) {
 		if err == nil {
 			return t, nil
 		}
+
 		s.release(at, nil, raftlog.Unknown(err))
 		if !late {
 			return nil, err
@@ -76,11 +79,13 @@ func (s *sessions) list(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.homes[first] != nil {
 		return nil
 	}
+
 	t, err := s.service.env.Meta.TopicByIncarnation(first.Incarnation)
 	if err != nil {
 		return err
@@ -101,10 +106,12 @@ func (s *sessions) list(ctx context.Context) error {
 func (s *sessions) choose() (best ext.Partition, t *Transactor) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	at := now()
 	least := -1
 	for i := 0; i < len(s.all) && least != 0; i++ {
 		h := s.homes[s.all[i]]
+		// Rank by recent failure, then by commits in flight, and then by whether the leader is remote.
 		cost := 2 * h.busy
 		if !s.service.leads(s.all[i]) {
 			cost++
@@ -117,6 +124,7 @@ func (s *sessions) choose() (best ext.Partition, t *Transactor) {
 			least = cost
 		}
 	}
+
 	h := s.homes[best]
 	h.busy++
 	if n := len(h.idle); n > 0 {
@@ -143,6 +151,7 @@ func (s *sessions) release(at ext.Partition, t *Transactor, err error) {
 	defer s.mu.Unlock()
 	h := s.homes[at]
 	h.busy--
+
 	failed := err != nil && raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown
 	if failed || errors.Is(err, ErrBacklogFull) {
 		h.shunned = now().Add(shunTime)
@@ -150,6 +159,7 @@ func (s *sessions) release(at ext.Partition, t *Transactor, err error) {
 	if i := slices.Index(s.all, at); failed && i >= 0 { // the others come first from now on
 		s.all = append(slices.Delete(s.all, i, i+1), at)
 	}
+
 	switch {
 	case t == nil:
 	case failed || s.closed || len(h.idle) >= maxIdle:

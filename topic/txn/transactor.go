@@ -97,6 +97,7 @@ func (t *Transactor) Close(ctx context.Context) error {
 	if t.lifetime.Err() != nil {
 		return nil
 	}
+
 	t.end()
 	if err != nil {
 		return fmt.Errorf("txn: close during a commit: %w", raftlog.UnknownCause(ctx))
@@ -173,6 +174,7 @@ func (t *Transactor) awaitReplicas(ctx context.Context, targets []ext.Partition)
 		if err != nil {
 			return err
 		}
+
 		have := len(home.Partitions[t.home.Index].Replicas)
 		want := 0
 		for i := 0; have < int(home.Config.Replicas) && i < len(targets); i++ {
@@ -183,6 +185,7 @@ func (t *Transactor) awaitReplicas(ctx context.Context, targets []ext.Partition)
 		if have >= want {
 			return nil
 		}
+
 		_ = clock.Sleep(ctx, env.Clock, backoff.MaxRequest, t.lifetime.Done())
 		if err := t.interrupted(ctx); err != nil {
 			return fmt.Errorf("the coordinator has %d of %d replicas: %w", have, home.Config.Replicas, err)

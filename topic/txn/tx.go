@@ -320,14 +320,17 @@ func (a *attempt) settle(s *Service, input txnstate.Input[group.Record], r resul
 		s.aborted.Add(1)
 		input.Rewind()
 	}
+
 	switch {
 	case r.err == nil:
 		s.committed.Add(1)
 		input.Committed()
 	case r.mayHaveCommitted():
+		// Only the coordinator knows the offsets now, so the consumer must get these partitions anew.
 		input.Abandon()
 		input.Rewind()
 	case errors.Is(r.err, ErrBacklogFull):
+		// The transaction stays open for another Commit, until it is aborted.
 		context.AfterFunc(a.abandoned, rollBack)
 	case errors.Is(r.err, group.ErrRevoked):
 		input.Abandon()
@@ -366,7 +369,9 @@ func (tx *Tx) Wait(ctx context.Context) error {
 	case a == nil || !notify.Closed(a.done) || a.err != nil:
 		return errNotCommitted
 	}
+
 	q := txnstate.Request{Op: txnstate.OpWait, Mark: a.mark}
+	// The mark also covers the output of other transactions, which must not delay this one.
 	if a.shared {
 		if len(a.targets) == 0 {
 			return nil
@@ -375,7 +380,9 @@ func (tx *Tx) Wait(ctx context.Context) error {
 			q.Items = append(q.Items, copystate.Item{To: to})
 		}
 	}
+
 	r, err := a.by.insist(ctx, q.Encode())
+	// The coordinator knows only that some output was discarded. The metadata tells whether it may be this transaction's.
 	if err == nil && r.Status == txnstate.Discarded {
 		if err = meta.Barrier(ctx); err == nil {
 			return outbox.CheckTargets(meta, a.targets...)
