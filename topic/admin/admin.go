@@ -96,6 +96,7 @@ func New(node *stele.Node, cfg Config) (*Handler, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
+
 	config := server.Config{
 		Token:    cfg.Token,
 		Insecure: cfg.Insecure,
@@ -112,6 +113,7 @@ func New(node *stele.Node, cfg Config) (*Handler, error) {
 			return server.User{Name: u.Name, Access: server.Access(u.Access)}, err
 		}
 	}
+
 	s := server.New(node, config)
 	console.Mount(s)
 	return &Handler{s}, nil

@@ -56,6 +56,7 @@ func nameMistake(r rule) string {
 	if want := punctuationMistake(r.name); want != "" {
 		return want
 	}
+
 	const plain = "a name of 1 to 179 of A-Z a-z 0-9 . _ -"
 	topic, queue, hasQueue := strings.Cut(r.name, "/")
 	_, _, isStore := reserved.Split(topic + "x") // or the start of the names of stores

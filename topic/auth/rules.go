@@ -144,6 +144,7 @@ func parseName(text string) (r rule, _ *RuleError) {
 		r.kind = kind
 		r.name = name
 	}
+
 	r.name, r.prefix = strings.CutSuffix(r.name, "*")
 	switch topic, queue, _ := strings.Cut(r.name, "/"); {
 	case r.name == "" && !r.prefix, strings.Contains(r.name, "*"):
@@ -190,6 +191,7 @@ func (r rule) allows(a *Access) bool {
 			name = a.Topic + "/" + a.Queue
 		}
 	}
+
 	matches := name == r.name || (r.prefix && strings.HasPrefix(name, r.name))
 	if !matches || (name == "" && r.kind != "") {
 		return false

@@ -80,9 +80,10 @@ func (l *Lease) extend(last time.Time) (sent time.Time) {
 	if clock.Sleep(l.ctx, monotonic, until(l.ttl/4), nil) != nil {
 		return sent
 	}
+
 	renew := leasestate.Command{Op: leasestate.OpRenew, Name: l.name, Lease: leasestate.Lease{Token: uint64(l.token)}}
 	_ = request.Retrier{Clock: monotonic, Again: request.Always}.Do(l.ctx, func() error { // it fails only once the lease has ended
-		sent = monotonic.Now()
+		sent = monotonic.Now() // before the proposal, so that the holder's deadline precedes the store's
 		r, err := l.set.propose(l.ctx, renew)
 		if (err == nil && r.Status != leasestate.StatusGranted) || errors.Is(err, stele.ErrTopicDeleted) {
 			l.end(ErrLost)

@@ -154,6 +154,7 @@ func (s *Set) Watch(ctx context.Context, name string) iter.Seq2[Holder, error] {
 			if r, err = s.poll(ctx, leasestate.AwaitHolder(name, seen)); err != nil || r.Token == seen {
 				continue
 			}
+
 			seen = r.Token
 			if r.Status == leasestate.StatusFree {
 				r.Value = nil

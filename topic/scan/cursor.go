@@ -66,6 +66,7 @@ func parseCursor(c Cursor) (topics []*progress, err error) {
 	if c == "" {
 		return nil, nil
 	}
+
 	invalid := c.invalid("the unmodified result of a reader's Cursor method, version 1")
 	text, ok := strings.CutPrefix(string(c), cursorPrefix)
 	b, err := base64.RawURLEncoding.Strict().DecodeString(text)
@@ -73,6 +74,7 @@ func parseCursor(c Cursor) (topics []*progress, err error) {
 	if !ok || err != nil || n <= 0 || binary.LittleEndian.Uint32(b[n:]) != codec.Checksum(b[:n]) {
 		return nil, invalid
 	}
+
 	d := codec.NewDecoder(b[:n], errCursor)
 	for d.Len() > 0 {
 		t := &progress{name: d.String(n)}

@@ -152,6 +152,7 @@ func (r *Reader) locate(ctx context.Context, t *metastore.Topic, saved []*progre
 func (r *Reader) startAll(ctx context.Context, topics []metastore.Topic) {
 	ctx, cancel := clock.WithTimeout(ctx, r.source.Env().Clock, endWait)
 	defer cancel()
+
 	var unknown atomic.Int64
 	var bounded func()
 	if r.cfg.StopAtEnd {
@@ -164,6 +165,7 @@ func (r *Reader) startAll(ctx context.Context, topics []metastore.Topic) {
 			}
 		}
 	}
+
 	for i, p := range r.topics {
 		for index := range p.positions {
 			r.start(p, &topics[i], index, bounded)
@@ -261,6 +263,7 @@ func (r *Reader) advance(c fetch.Step) {
 	if c.Skipped > 0 {
 		log.Warn("reader skipped removed records", zap.Stringer("partition", c.Stream.Name()), zap.Int64("records", c.Skipped))
 	}
+
 	switch {
 	case errors.Is(c.Err, topic.ErrLost):
 		log.Warn("reader skipped a lost partition", zap.Stringer("partition", c.Stream.Name()))

@@ -237,6 +237,7 @@ func (it *Item) check(i int, now time.Time) error {
 	invalid := func(field, value, allowed string) error {
 		return &metastore.InvalidError{Field: fmt.Sprintf("items[%d].%s", i, field), Value: value, Allowed: allowed}
 	}
+
 	switch {
 	case len(it.ID) > MaxIDSize:
 		return invalid("ID", fmt.Sprint(len(it.ID), " bytes"), fmt.Sprint("at most ", MaxIDSize, " bytes"))

@@ -52,6 +52,7 @@ func (s *Service) checkRights(ctx context.Context, workers []worker) error {
 	if !s.Node.Internals().Status().Client {
 		return nil // a member has every right
 	}
+
 	ctx, cancel := clock.WithTimeout(ctx, clock.System(), probeTime)
 	defer cancel()
 	all, ctx := errgroup.WithContext(ctx)

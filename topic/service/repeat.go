@@ -114,6 +114,7 @@ func (r *repeater) check() error {
 	case timeout != 0 && (timeout < time.Millisecond || timeout > 7*24*time.Hour):
 		return &stele.InvalidError{Field: "RepeatConfig.Timeout", Value: timeout.String(), Allowed: "1ms to 7 days"}
 	}
+
 	_, err := schedulestate.FirstOccurrence("rule of "+r.job.String(), r.rule, clock.System().Now())
 	return err
 }
@@ -126,6 +127,7 @@ func (r *repeater) declare(ctx context.Context) (*stele.Queue, *schedule.Schedul
 			return nil, nil, err
 		}
 	}
+
 	cfg := stele.QueueConfig{
 		Start:          stele.FromEnd(), // earlier occurrences were given up when their queue was deleted
 		DeadLetter:     r.job.Failed(),
@@ -138,6 +140,7 @@ func (r *repeater) declare(ctx context.Context) (*stele.Queue, *schedule.Schedul
 	if err != nil {
 		return nil, nil, err
 	}
+
 	scheduler, err := schedule.Open(ctx, node, r.job.Scheduler(), schedule.Config{})
 	if err != nil {
 		return nil, nil, err
@@ -153,6 +156,7 @@ func (r *repeater) probe(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	err = probeQueue(ctx, q)
 	if err == nil && r.keepsRuns {
 		err = r.probeRuns(ctx)
@@ -171,6 +175,7 @@ func (r *repeater) work(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	all, ctx := errgroup.WithContext(ctx)
 	all.Go(func() error { return r.service.untilDeleted(ctx, scheduler) })
 	all.Go(func() error {
@@ -232,6 +237,7 @@ func (r *repeater) superseded(ctx context.Context, m stele.QueueMessage) (bool, 
 	if int(m.Partition) >= len(ranges) || ranges[m.Partition].End <= m.Offset+1 {
 		return false, nil
 	}
+
 	reader, err := r.service.Node.NewReader(ctx, stele.TopicPartition{
 		Topic:     r.job.Topic(),
 		Partition: m.Partition,
@@ -240,6 +246,7 @@ func (r *repeater) superseded(ctx context.Context, m stele.QueueMessage) (bool, 
 		return false, err
 	}
 	defer reader.Close()
+
 	for job, err := range reader.Records(ctx) { // m itself comes first, with the headers that the queue has removed
 		switch {
 		case err != nil:

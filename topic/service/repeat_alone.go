@@ -30,6 +30,7 @@ func (r *repeater) workAlone(ctx context.Context, q *stele.Queue) error {
 			return err
 		}
 		err = r.workWhile(ctx, held, q)
+
 		closing, cancel := clock.WithTimeout(context.WithoutCancel(ctx), clock.System(), closeTime)
 		_ = held.Release(closing) // otherwise it expires
 		cancel()

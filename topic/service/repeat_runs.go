@@ -32,6 +32,7 @@ func (r *repeater) runAndKeep(ctx context.Context, due time.Time) error {
 	site := hostcall.NewSite(s.log, r.subject().Worker)
 	started := c.Now()
 	err := site.Do(func() error { return r.handle(ctx, due) })
+
 	run := recurring.Run{Due: due, Started: started.UTC(), Took: c.Now().Sub(started), Node: s.Node.Name()}
 	failure := ""
 	counts := true
@@ -41,6 +42,7 @@ func (r *repeater) runAndKeep(ctx context.Context, due time.Time) error {
 	if !counts {
 		return err
 	}
+
 	kept := make(chan struct{})
 	go func() {
 		defer close(kept)
@@ -78,6 +80,7 @@ func snoozed(err error) bool {
 func (r *repeater) keep(run recurring.Run, failed bool, failure string) {
 	ctx, cancel := clock.WithTimeout(context.Background(), clock.System(), keepTime)
 	defer cancel()
+
 	runs, err := r.openRuns(ctx)
 	if err == nil {
 		_, err = runs.Modify(ctx, r.job.Name, func(before kv.Entry) (kv.Op, error) {

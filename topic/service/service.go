@@ -115,6 +115,7 @@ func Start(ctx context.Context, node *stele.Node, cfg Config, setup Setup) (*Ser
 	case cfg.Drain != 0 && (cfg.Drain < time.Millisecond || cfg.Drain > 7*24*time.Hour):
 		return nil, &stele.InvalidError{Field: "Config.Drain", Value: cfg.Drain.String(), Allowed: "1ms to 7 days"}
 	}
+
 	failures, err := failureCounter(cfg.Metrics, node)
 	if err != nil {
 		return nil, err
@@ -122,6 +123,7 @@ func Start(ctx context.Context, node *stele.Node, cfg Config, setup Setup) (*Ser
 	if !cfg.Wait {
 		return startOnce(ctx, node, cfg, failures, setup)
 	}
+
 	var s *Service
 	again := func(err error) bool { return mayPass(err) && !hasEnded(node) }
 	err = daemon.Retry(ctx, node, problem.SetupWaiting, again, func(ctx context.Context) (err error) {
@@ -211,6 +213,7 @@ func (s *Service) Stop(ctx context.Context) error {
 	s.mu.Lock()
 	s.stop()
 	s.mu.Unlock()
+
 	done := make(chan struct{})
 	go func() {
 		s.workers.Wait()
@@ -222,6 +225,7 @@ func (s *Service) Stop(ctx context.Context) error {
 		return s.producer.close(ctx)
 	case <-ctx.Done():
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return fmt.Errorf("service: workers %q have not stopped: %w", slices.Sorted(maps.Keys(s.running)), raftlog.UnknownCause(ctx))
@@ -243,6 +247,7 @@ func (s *Service) add(w worker) {
 	if w.invalid != nil { // it runs only if the call came after setup
 		w.run = func(context.Context) error { return w.invalid }
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.lifetime.Err() != nil {
@@ -251,6 +256,7 @@ func (s *Service) add(w worker) {
 	if !s.isSetUp {
 		s.initial = append(s.initial, w)
 	}
+
 	s.running[name]++
 	s.workers.Go(func() {
 		defer s.ended(name)
@@ -323,6 +329,7 @@ func (s *Service) WorkWith(topic, name string, cfg queue.WorkConfig, handle func
 		subject: problem.Subject{Worker: "queue " + topic + "/" + name, Topic: topic, Queue: name},
 		invalid: cmp.Or(checkNames("topic", topic), checkNames("name", name), cfg.Validate(), checkFunc("handle", handle != nil)),
 	}
+
 	w.probe = func(ctx context.Context) error {
 		q, err := s.Node.OpenQueue(ctx, topic, name)
 		if err != nil {
@@ -330,6 +337,7 @@ func (s *Service) WorkWith(topic, name string, cfg queue.WorkConfig, handle func
 		}
 		return probeQueue(ctx, q)
 	}
+
 	w.run = func(ctx context.Context) error {
 		q, err := s.Node.OpenQueue(ctx, topic, name)
 		if err != nil {
@@ -337,6 +345,7 @@ func (s *Service) WorkWith(topic, name string, cfg queue.WorkConfig, handle func
 		}
 		return q.Work(ctx, cfg, handle)
 	}
+
 	s.add(w)
 }
 
@@ -352,6 +361,7 @@ func (s *Service) Consume(cfg stele.ConsumerConfig, handle func(context.Context,
 	if len(cfg.Topics) == 1 {
 		w.subject.Topic = cfg.Topics[0]
 	}
+
 	w.run = func(ctx context.Context) error {
 		consumer, err := s.Node.NewConsumer(ctx, cfg)
 		if err != nil {
@@ -362,9 +372,12 @@ func (s *Service) Consume(cfg stele.ConsumerConfig, handle func(context.Context,
 				return gate.Call(ctx, func() error { return handle(ctx, r) })
 			})
 		})
+
+		// The consumer must still commit and leave its group after ctx has ended.
 		closing, cancel := clock.WithTimeout(context.WithoutCancel(ctx), clock.System(), closeTime)
 		defer cancel()
 		return errors.Join(err, consumer.Close(closing))
 	}
+
 	s.add(w)
 }

@@ -41,10 +41,13 @@ func (t *transactors) get(ctx context.Context, node *stele.Node) (access.Pool[st
 	if pool != nil {
 		return pool, nil
 	}
+
 	parts, err := node.Internals().Await(ctx, "Service.Transact", since.Extensions)
 	if err != nil {
 		return nil, err
 	}
+
+	// Another call may have created the pool meanwhile, or the service may have stopped.
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.pool == nil {

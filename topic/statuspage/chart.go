@@ -46,15 +46,17 @@ func (m *meter) observe(now time.Time, partitions []*partition) chart {
 		end := float64(p.Report.End)
 		ends[p.place.Group] = sample{now, end}
 		if last, ok := m.ends[p.place.Group]; ok && now.Sub(last.at) <= maxWindow {
-			rate = rate + max(end-last.value, 0)/now.Sub(last.at).Seconds()
+			rate += max(end-last.value, 0) / now.Sub(last.at).Seconds()
 			measured = true
 		}
 	}
+
 	m.ends = ends
 	m.samples = slices.DeleteFunc(m.samples, func(s sample) bool { return now.Sub(s.at) > maxWindow })
 	if !measured {
 		return chart{}
 	}
+
 	m.samples = append(m.samples, sample{now, rate})
 	return plot(m.samples)
 }
@@ -67,6 +69,7 @@ func plot(samples []sample) chart {
 	}
 	step := math.Pow(10, math.Floor(math.Log10(peak)))
 	top := math.Ceil(peak/step) * step
+
 	window := max(last.at.Sub(samples[0].at), minWindow)
 	x := func(s sample) float64 { return chartSize * (1 - last.at.Sub(s.at).Seconds()/window.Seconds()) }
 	var line strings.Builder

@@ -68,11 +68,13 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "statuspage: the node is nil", http.StatusServiceUnavailable)
 		return
 	}
+
 	q, err := parseQuery(r.URL.Query())
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
 	}
+
 	var body bytes.Buffer
 	s, err := h.snapshot(r.Context())
 	if err == nil {
@@ -82,6 +84,7 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "statuspage: "+err.Error(), http.StatusServiceUnavailable)
 		return
 	}
+
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
 	w.Header().Set("Content-Security-Policy", securityPolicy())
 	w.Header().Set("X-Content-Type-Options", "nosniff")

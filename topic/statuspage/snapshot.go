@@ -211,6 +211,7 @@ func (b builder) addMember(r status.Member) {
 	b.members[m.Node] = m
 	b.Members = append(b.Members, m)
 	b.Bytes += r.LogBytes
+
 	if r.Readiness == string(stele.Ready) {
 		b.Ready++
 	}
@@ -290,6 +291,7 @@ func (b builder) addQueues(t *topicRow) {
 				rows[q.Name] = row
 				b.Queues = append(b.Queues, row)
 			}
+
 			row.Missing--
 			row.Depth += q.Depth
 			row.Leased += q.Leased

@@ -55,6 +55,7 @@ func (c *Cluster) waitLeader(group string, viewOf func(*stele.Node) view) int {
 		for _, i := range c.running() {
 			views[i] = viewOf(c.Node(i))
 		}
+
 		for i, own := range views {
 			if own.voters == 0 || own.leader != c.Node(i).Status().Node {
 				continue
@@ -70,6 +71,7 @@ func (c *Cluster) waitLeader(group string, viewOf func(*stele.Node) view) int {
 			}
 		}
 	}
+
 	c.t.Fatalf("topictest: no leader for %s after %v: it does not exist or has no quorum", group, waitLimit)
 	return -1
 }

@@ -84,6 +84,7 @@ func StartOn(t testing.TB, n int, newTransport func(name, addr string) transport
 	if n < 1 {
 		t.Fatalf("topictest: Start with %d nodes: want at least 1", n)
 	}
+
 	founders := min(n, maxFounders)
 	c := &Cluster{t: t, cuts: map[link]bool{}, nodes: make([]*stele.Node, founders)}
 	version := uint64(metastore.NewestVersion)
@@ -103,6 +104,7 @@ func StartOn(t testing.TB, n int, newTransport func(name, addr string) transport
 			}
 		},
 	})
+
 	t.Cleanup(func() {
 		for _, i := range c.running() {
 			c.Node(i).Abort()
@@ -275,11 +277,13 @@ func (c *Cluster) FillDisk(i int) {
 	if !slices.Contains(c.running(), i) {
 		c.t.Fatalf("topictest: fill the disk of node %d: it is stopped", i)
 	}
+
 	c.FreeDisk(i)
 	// A node that has just started is still allocating its half of the reserve.
 	c.waitDisk(i, "allocate its reserve", func(d stele.DiskStatus) bool {
 		return d.Free > 0 && d.Ballast >= d.Reserve/2-d.Reserve/8
 	})
+
 	fs := c.sim.Member(i).FS
 	usage, err := fs.GetDiskUsage(testcluster.Dir)
 	if err != nil {

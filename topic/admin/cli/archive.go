@@ -108,6 +108,7 @@ func runInitArchive(ctx context.Context, args []string, con console) error {
 func runHistories(ctx context.Context, args []string, con console) error {
 	f := newFlags("archive histories", "Histories lists the histories in a store, oldest first. It needs no cluster.", con)
 	clusters := f.Bool("clusters", false, "add the column CLUSTER, with the name of each history's cluster; -json always has it")
+
 	return f.withStore(ctx, args, func(store archive.Store) error {
 		found, err := historiesOf(ctx, store)
 		if err != nil {
@@ -117,9 +118,11 @@ func runHistories(ctx context.Context, args []string, con console) error {
 		for _, h := range found {
 			all = append(all, history{h.Name, h.Cluster, h.ReplacedBy, point(h.First), point(h.Last)})
 		}
+
 		return f.showAs(all, func(w io.Writer) {
 			table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 			defer table.Flush()
+
 			// Unasked, the cluster would be the fifth word of a current history, which scripts take for its replacement.
 			column := func(cell string) string {
 				if !*clusters {
@@ -140,6 +143,7 @@ func runPoints(ctx context.Context, args []string, con console) error {
 	f := newFlags("archive points", "Points lists the points of a history, newest first. It needs no cluster.", con)
 	name := f.String("history", "", historyUsage)
 	n := f.Uint("n", 20, "`number` of points; 0 for all")
+
 	return f.withStore(ctx, args, func(store archive.Store) error {
 		var all []point
 		for p, err := range archive.Points(ctx, store, *name) {
@@ -150,6 +154,7 @@ func runPoints(ctx context.Context, args []string, con console) error {
 				break
 			}
 		}
+
 		return f.showAs(all, func(w io.Writer) {
 			table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 			defer table.Flush()
@@ -164,6 +169,7 @@ func runPoints(ctx context.Context, args []string, con console) error {
 func runVerifyArchive(ctx context.Context, args []string, con console) error {
 	f := newFlags("archive verify", "Verify reads every point and full backup in a store, and checks them. It needs no cluster.", con)
 	only := f.String("history", "", "`name` of the history (default all)")
+
 	return f.withStore(ctx, args, func(store archive.Store) (err error) {
 		histories := []archive.History{{Name: *only}}
 		if *only == "" {
@@ -171,6 +177,7 @@ func runVerifyArchive(ctx context.Context, args []string, con console) error {
 				return err
 			}
 		}
+
 		var verified []history
 		for _, h := range histories {
 			first, last, err := archive.Verify(ctx, store, h.Name)
@@ -179,6 +186,7 @@ func runVerifyArchive(ctx context.Context, args []string, con console) error {
 			}
 			verified = append(verified, history{h.Name, h.Cluster, h.ReplacedBy, point(first), point(last)})
 		}
+
 		return f.showAs(verified, func(w io.Writer) {
 			for _, h := range verified {
 				fmt.Fprintf(w, "verified points %d to %d of history %s, from %s to %s\n",
@@ -207,6 +215,7 @@ func runReadArchive(ctx context.Context, args []string, con console) error {
 	f := newFlags("archive read", readArchiveAbout, con)
 	topic := f.String("topic", "", "`name` of the topic")
 	q := f.query()
+
 	return f.withStore(ctx, args, func(store archive.Store) error {
 		if *topic == "" {
 			return cmdline.Usagef("-topic is missing")
@@ -215,6 +224,7 @@ func runReadArchive(ctx context.Context, args []string, con console) error {
 		if err != nil {
 			return err
 		}
+
 		out := bufio.NewWriter(con.out)
 		defer out.Flush() // what precedes an error
 		for r, err := range archive.Records(ctx, store, p, *topic) {
@@ -241,6 +251,7 @@ func runRestoreArchive(ctx context.Context, args []string, con console) error {
 	location := f.String("store", "", storeUsage)
 	q := f.query()
 	options := f.params(operation("restore"))
+
 	return f.ask(args, nothing, func(c *client.Client) error {
 		store, err := openStore(ctx, *location)
 		if err != nil {
@@ -250,11 +261,13 @@ func runRestoreArchive(ctx context.Context, args []string, con console) error {
 		if err != nil {
 			return err
 		}
+
 		return f.sendArchives(ctx, c, options(), func() (io.ReadCloser, error) {
 			chain, err := archive.NewReader(ctx, store, p)
 			if err != nil {
 				return nil, err
 			}
+
 			// The request may outlast its response, so it must not read the chain itself.
 			body, pipe := io.Pipe()
 			go func() {

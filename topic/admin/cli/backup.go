@@ -107,16 +107,20 @@ func runRestore(ctx context.Context, args []string, con console) error {
 	if f.NArg() == 0 {
 		return cmdline.Usagef("want the files to restore, oldest first")
 	}
+
 	c, err := connect()
 	if err != nil {
 		return err
 	}
 	defer c.Close()
+
 	files, err := openBackups(f.Args())
 	if err != nil {
 		return err
 	}
 	defer files.close()
+
+	// A damaged file is found before anything is uploaded.
 	s, err := files.verify(con)
 	if err != nil {
 		return err
@@ -270,6 +274,7 @@ func startMeter(w io.Writer, verb string, r io.Reader, total int64) *meter {
 	stopped := make(chan struct{})
 	began := time.Now()
 	m := &meter{r: r, stop: func() { close(stop); <-stopped }}
+
 	go func() {
 		defer close(stopped)
 		for last := false; !last; {
@@ -278,6 +283,7 @@ func startMeter(w io.Writer, verb string, r io.Reader, total int64) *meter {
 				last = true
 			case <-time.After(time.Second):
 			}
+
 			n := m.n.Load()
 			share := ""
 			if total > 0 {

@@ -23,6 +23,7 @@ func clientFlags(f *flags) (finish func() (*client.Client, error)) {
 		f.Bool("json", false, "print JSON, and end standard error with any error as JSON")
 	}
 	secure := clientSecurityFlags(f)
+
 	return func() (*client.Client, error) {
 		if f.io.json != nil {
 			*f.io.json = f.json()
@@ -31,6 +32,7 @@ func clientFlags(f *flags) (finish func() (*client.Client, error)) {
 		if err != nil {
 			return nil, err
 		}
+
 		nodes := cmdline.Split(*addrs)
 		plain := false
 		for i := range nodes {
@@ -46,6 +48,7 @@ func clientFlags(f *flags) (finish func() (*client.Client, error)) {
 		if plain && creds.TLS != nil {
 			return nil, cmdline.Usagef("-http has an http:// address, but -https, -http-ca or another address asks for HTTPS")
 		}
+
 		c := client.New(nodes, *timeout, creds)
 		switch {
 		case len(c.Addrs) == 0:

@@ -190,6 +190,7 @@ func errorOf(err error, io console) api.AnswerError {
 			e.Code = "unreachable"
 		}
 	}
+
 	switch cmdline.ExitCode(err) {
 	case cmdline.ExitUsage:
 		e.Outcome = "refused"

@@ -50,6 +50,7 @@ func completions(ctx context.Context) map[string][]string {
 		}) // flag.ErrHelp
 		return v
 	}
+
 	all := map[string][]string{"": namesOf(commands())}
 	for _, c := range commands() {
 		v := ask(c)
@@ -114,6 +115,7 @@ func runCompletion(ctx context.Context, args []string, con console) error {
 			return err
 		}
 	}
+
 	sh, ok := shells[f.Arg(0)]
 	switch {
 	case !ok:
@@ -121,6 +123,7 @@ func runCompletion(ctx context.Context, args []string, con console) error {
 	case notInName.MatchString(con.name):
 		return fmt.Errorf("%q is not the name of a program", con.name)
 	}
+
 	var cases strings.Builder
 	all := completions(ctx)
 	for _, before := range slices.Backward(slices.Sorted(maps.Keys(all))) {

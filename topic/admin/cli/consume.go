@@ -169,6 +169,7 @@ func (c *consuming) partition(ctx context.Context, partition uint32) error {
 		err := remote.AnyNode(ctx, client.ReadPatience, func(opening context.Context, addr string) error {
 			var err error
 			got, err = c.stream(ctx, opening, remote, addr, partition, at)
+			// The next attempt continues after the records that were printed.
 			if got.next != "" && client.RemoteOutcome(err) == stele.OutcomeRetry {
 				remote.GoOn()
 				return nil
@@ -239,6 +240,7 @@ func (c *consuming) stream(
 				Answered: true,
 			}
 		}
+
 		switch {
 		case line.Error != "":
 			return got, &client.RemoteError{
@@ -273,6 +275,7 @@ func (c *consuming) print(line *api.RecordLine, text []byte, flush bool) bool {
 	if c.left <= 0 {
 		return false
 	}
+
 	if c.json {
 		_, c.err = c.out.Write(text)
 	} else {
@@ -281,6 +284,7 @@ func (c *consuming) print(line *api.RecordLine, text []byte, flush bool) bool {
 	if c.err == nil && flush {
 		c.err = c.out.Flush()
 	}
+
 	c.left--
 	if c.left <= 0 || c.err != nil {
 		c.left = 0

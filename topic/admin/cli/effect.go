@@ -51,6 +51,7 @@ func (f *flags) change(ctx context.Context, c *client.Client, method, path strin
 		f.io.target.addToUndo(&e)
 		return e, nil
 	}
+
 	if f.isTrue("dry-run") {
 		e, err := dryRun()
 		if err != nil {
@@ -58,11 +59,13 @@ func (f *flags) change(ctx context.Context, c *client.Client, method, path strin
 		}
 		return cmp.Or(f.show(e, "%sdry run: nothing was changed\n", e.Text(f.io.name)), errDryRun)
 	}
+
 	if asks() && !f.isTrue("yes") {
 		if err := f.confirm(ctx, dryRun); err != nil {
 			return err
 		}
 	}
+
 	response := json.RawMessage("{}")
 	stop := beforeSignal(ctx, func() { fmt.Fprintln(f.io.err, "interrupted: "+effectUnknown) })
 	err := c.CallJSON(ctx, method, path, query, body, &response)

@@ -55,6 +55,7 @@ func (f *flags) parse(args []string, positional bool) error {
 	f.Usage = func() {} // a wrong flag gets one line, not a page
 	err := f.Parse(args)
 	f.Usage = usage
+
 	switch {
 	case errors.Is(err, flag.ErrHelp):
 		f.Usage()

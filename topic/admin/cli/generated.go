@@ -25,6 +25,7 @@ func generated(parent string) (all []command) {
 		if len(words) == 0 || strings.Join(words[:len(words)-1], " ") != parent {
 			continue
 		}
+
 		var required []string
 		for _, p := range o.Params {
 			_, value, _ := strings.Cut(p.Help, "`")
@@ -33,6 +34,7 @@ func generated(parent string) (all []command) {
 				required = append(required, "-"+p.Flag+" "+strings.ToUpper(value))
 			}
 		}
+
 		run := func(ctx context.Context, args []string, io console) error { return runOp(ctx, o, args, io) }
 		all = append(all, command{words[len(words)-1], strings.Join(required, " "), o.Summary, run})
 	}
@@ -96,6 +98,7 @@ func (f *flags) params(o *server.Op) func() url.Values {
 			f.String(p.Flag, "", p.Help)
 		}
 	}
+
 	return func() url.Values {
 		values := url.Values{}
 		for _, p := range o.Params {

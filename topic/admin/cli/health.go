@@ -43,6 +43,7 @@ func problemsText(all []api.Problem) string {
 	if len(all) == 0 {
 		return "no problems\n"
 	}
+
 	var text strings.Builder
 	for _, p := range all {
 		if p.Accepted {

@@ -82,6 +82,7 @@ func runDeleteKeys(ctx context.Context, args []string, con console) error {
 	if con.json != nil {
 		*con.json = f.json()
 	}
+
 	switch {
 	case f.given("key") == f.given("prefix"):
 		return cmdline.Usagef("want either -key or -prefix")

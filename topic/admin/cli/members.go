@@ -38,6 +38,7 @@ what one node knows by itself, which may be old, and says so; the exit status is
 func runMembers(ctx context.Context, args []string, io console) error {
 	f := newFlags("members", membersAbout, io)
 	asJSON := f.Bool("json", false, "print JSON, as GET /members answers")
+
 	return f.ask(args, nothing, func(c *client.Client) error {
 		if err := ofOneCluster(c, ctx); err != nil {
 			return err
@@ -51,6 +52,7 @@ func runMembers(ctx context.Context, args []string, io console) error {
 		default:
 			err = printCluster(&a, io.out, time.Now())
 		}
+
 		if err == nil && a.Local != "" {
 			err = cmdline.Exit(cmdline.ExitLocal, fmt.Sprintf("no leader of the metadata was found: this is what %s knows, and it may be old. %s",
 				a.Local, daemon.NoLeaderHint))

@@ -82,6 +82,7 @@ func runTransfer(ctx context.Context, args []string, io console) error {
 	to := f.String("to", "", "`name` of the node that is to lead")
 	topic := f.String("topic", "", "the `topic` of the partition; without it the metadata")
 	partition := f.Uint("partition", 0, "`number` of the partition")
+
 	return f.ask(args, func() string {
 		switch {
 		case *to == "":

@@ -106,9 +106,11 @@ func (p *producing) run(ctx context.Context, in io.Reader) error {
 	} else if err != nil {
 		return err
 	}
+
 	r := bufio.NewReaderSize(in, readBuffer)
 	for {
 		batch, err := p.readBatch(r)
+		// The lines before an error or the end of the input are still sent.
 		if err := p.sendInParts(ctx, batch); err != nil {
 			return err
 		}
@@ -129,6 +131,7 @@ func withoutBOM(in io.Reader) (io.Reader, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	mark := map[byte]string{0xef: "\ufeff", 0xff: "\xff\xfe", 0xfe: "\xfe\xff"}[first[0]]
 	start, err := r.Peek(len(mark))
 	switch {
@@ -151,6 +154,7 @@ func (p *producing) readBatch(r *bufio.Reader) (batch []line, err error) {
 		if err == io.EOF {
 			return batch, err
 		}
+
 		p.lines++
 		if err == nil && len(text) > api.MaxRecord {
 			// The key's separator is no part of the record.
@@ -161,6 +165,7 @@ func (p *producing) readBatch(r *bufio.Reader) (batch []line, err error) {
 		if err != nil {
 			return batch, fmt.Errorf("line %d: %w: a record holds at most %d bytes; it and what follows was not sent", p.lines, err, api.MaxRecord)
 		}
+
 		batch = append(batch, line{p.lines, text})
 		size += len(text) + 1
 		if ready, _ := r.Peek(r.Buffered()); bytes.IndexByte(ready, '\n') < 0 {
@@ -198,10 +203,12 @@ func (p *producing) sendInParts(ctx context.Context, batch []line) error {
 		for ; n < len(batch) && size+len(batch[n].text)+1 <= p.maxBytes; n++ {
 			size += len(batch[n].text) + 1
 		}
+
 		before := p.acked + p.repeats
 		switch err := p.sendAll(ctx, batch[:n]); {
 		case err == nil:
 			batch = batch[n:]
+		// Sending the lines again in smaller requests is safe only if none of them has been acknowledged or repeated.
 		case client.TooLarge(err) && n > 1 && p.acked+p.repeats == before:
 			p.maxBytes = size / 2
 		default:
@@ -305,10 +312,12 @@ func (p *producing) request(ctx context.Context, batch []line) (results []api.Re
 	if p.acks != stele.AcksQuorum {
 		q.Set("acks", p.acks.String())
 	}
+
 	var body []byte
 	for _, l := range batch {
 		body = append(append(body, l.text...), '\n')
 	}
+
 	err = p.client.AnyNode(ctx, 0, func(ctx context.Context, addr string) error {
 		answer, err := p.client.Do(ctx, addr, http.MethodPost, client.TopicPath(p.topic, "/records"), q, body)
 		if err != nil {

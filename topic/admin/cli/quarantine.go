@@ -316,6 +316,7 @@ func showEntry(ctx context.Context, c *client.Client, dir, entry string, asJSON 
 	if err != nil {
 		return err
 	}
+
 	for i := range a.Quarantined {
 		q := &a.Quarantined[i]
 		switch {
@@ -476,6 +477,7 @@ func runQuarantineReclaim(ctx context.Context, args []string, io console) error 
 	dir := f.String("dir", "", "data `directory` of a stopped node: reclaim on your own word")
 	f.destructive()
 	f.Lookup("yes").Usage += "; with -dir: do it"
+
 	return f.ask(args, func() string {
 		switch {
 		case *entry == "":

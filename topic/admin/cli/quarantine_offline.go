@@ -25,6 +25,7 @@ func (s *shownRecords) offline(ctx context.Context, dir string, source stele.Qua
 		}
 		r := topic.NewQuarantineReader(frames, source.From)
 		defer r.Close()
+
 		for record, err := range r.Records(ctx) {
 			if err != nil {
 				return err
@@ -48,6 +49,7 @@ func reclaimByHand(dir, entry string, yes bool, out io.Writer) error {
 		}
 		q := api.QuarantinedOf(&stele.Quarantined{QuarantineEntry: e})
 		showQuarantined(&q, out, 0)
+
 		path := filepath.Join(dir, "quarantine", q.Dir)
 		if info, err := os.Lstat(path); err != nil || !info.IsDir() {
 			return errors.Join(err, fmt.Errorf("%s is no directory", path))
@@ -56,6 +58,7 @@ func reclaimByHand(dir, entry string, yes bool, out io.Writer) error {
 			fmt.Fprintln(out, "Nothing was removed: with -yes it goes, for ever")
 			return nil
 		}
+
 		if err := os.RemoveAll(path); err != nil {
 			return err
 		}

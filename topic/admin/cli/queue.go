@@ -67,6 +67,7 @@ func (f *flags) uncheckedParams(o *server.Op, args []string) func() url.Values {
 			return nil
 		})
 	}
+
 	for _, arg := range args {
 		name, _, _ := strings.Cut(strings.TrimLeft(arg, "-"), "=")
 		if strings.HasPrefix(arg, "-") && slices.Contains(sharedQueueFlags, name) && f.Lookup(name) == nil {

@@ -91,6 +91,7 @@ func runRecover(ctx context.Context, args []string, io console) error {
 			return err
 		}
 	}
+
 	if len(args) > 0 && !strings.HasPrefix(args[0], "-") {
 		if _, err := os.Stat(args[0]); err == nil {
 			return cmdline.Usagef("unexpected argument %q: directories go behind -dirs", args[0])
@@ -198,12 +199,14 @@ func runPlan(_ context.Context, args []string, io console) error {
 	if f.NArg() == 0 {
 		return cmdline.Usagef("want the file of one survey or several")
 	}
+
 	surveys := make([]stele.Survey, f.NArg())
 	for i, file := range f.Args() {
 		if err := readValue(file, &surveys[i]); err != nil {
 			return err
 		}
 	}
+
 	plan, err := stele.PlanRecovery(surveys...)
 	if err != nil {
 		return err
@@ -225,6 +228,7 @@ func runApply(_ context.Context, args []string, io console) error {
 	case *dir == "":
 		return cmdline.Usagef("-dir is missing")
 	}
+
 	var plan stele.RecoveryPlan
 	if err := readValue(*file, &plan); err != nil {
 		return err
@@ -296,6 +300,7 @@ func keepPlan(file string, plan *stele.RecoveryPlan) error {
 	if err := writeIndented(&text, plan); err != nil {
 		return err
 	}
+
 	f, err := os.OpenFile(file, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if errors.Is(err, os.ErrExist) {
 		return fmt.Errorf("%w: if it is the plan of a recovery that was interrupted, "+
@@ -304,6 +309,7 @@ func keepPlan(file string, plan *stele.RecoveryPlan) error {
 	if err != nil {
 		return err
 	}
+
 	_, err = f.Write(text.Bytes())
 	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
 		return err
@@ -324,6 +330,7 @@ func readValue(file string, v any) error {
 	if err != nil {
 		return err
 	}
+
 	var has struct{ Survey, Plan json.RawMessage }
 	_ = json.Unmarshal(text, &has) // what is wrong is found below
 	switch _, wantsPlan := v.(*stele.RecoveryPlan); {
@@ -332,6 +339,7 @@ func readValue(file string, v any) error {
 	case !wantsPlan && has.Survey == nil && has.Plan != nil:
 		return fmt.Errorf("%s is a plan, not a survey: recover apply takes it", file)
 	}
+
 	dec := json.NewDecoder(bytes.NewReader(text))
 	dec.DisallowUnknownFields()
 	if err := dec.Decode(v); err != nil {

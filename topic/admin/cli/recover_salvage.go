@@ -23,10 +23,12 @@ func runSalvage(_ context.Context, args []string, io console) error {
 	if *dir == "" {
 		return cmdline.Usagef("-dir is missing")
 	}
+
 	cfg, err := configOf(*dir)
 	if err != nil {
 		return err
 	}
+
 	all, err := stele.Salvage(cfg)
 	for _, s := range all {
 		fmt.Fprintf(io.out, "%v: replaced %d lost records\n", s.TopicPartition, s.Records)

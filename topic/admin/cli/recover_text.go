@@ -13,6 +13,7 @@ import (
 func printPlan(out io.Writer, p *stele.RecoveryPlan) {
 	line := func(format string, args ...any) { fmt.Fprintf(out, format+"\n", args...) }
 	line("Recovery of cluster %q (%v) from recovery epoch %d to %d, plan %v", p.Cluster, p.ClusterID, p.From, p.To, p.ID)
+
 	names := map[stele.NodeID]string{}
 	var metadata string
 	for _, n := range p.Nodes {
@@ -21,6 +22,7 @@ func printPlan(out io.Writer, p *stele.RecoveryPlan) {
 			metadata = n.Name
 		}
 	}
+
 	line("\nSurviving nodes:")
 	for _, n := range p.Nodes {
 		what := "with the metadata of " + metadata
@@ -29,6 +31,7 @@ func printPlan(out io.Writer, p *stele.RecoveryPlan) {
 		}
 		line("  %s (%v, at %s) %s; replicas set aside: %d", n.Name, n.Node, n.Addr, what, len(n.SetAside))
 	}
+
 	line("\nExcluded for good, because no directory was given. " +
 		"If one is still readable, stop and add it: it may have data that the others lack")
 	for _, m := range p.LeftBehind {
@@ -39,6 +42,7 @@ func printPlan(out io.Writer, p *stele.RecoveryPlan) {
 	for _, g := range p.Forced {
 		group[uint64(g.Group)] = fmt.Sprintf("%s/%d", g.Topic, g.Partition)
 	}
+
 	var unsure, gone uint64
 	line("\nContinuing from one replica:")
 	for _, n := range p.Nodes {
@@ -63,6 +67,7 @@ func printPlan(out io.Writer, p *stele.RecoveryPlan) {
 	if p.Kept > 0 {
 		line("%s unchanged, with a surviving majority", api.Plural(p.Kept, "partition continues", "partitions continue"))
 	}
+
 	if len(p.Lost) == 0 {
 		line("\nLost: none of the %s in the metadata", api.Plural(p.Partitions(), "partition", "partitions"))
 	} else {
@@ -75,6 +80,7 @@ func printPlan(out io.Writer, p *stele.RecoveryPlan) {
 		}
 		line("  %s/%d%s", g.Topic, g.Partition, since)
 	}
+
 	line("\nUnknown:")
 	line("  records, topics and members that only the lost nodes had. They are gone, even if acknowledged, and cannot be listed")
 	if gone > 0 {
@@ -84,6 +90,7 @@ func printPlan(out io.Writer, p *stele.RecoveryPlan) {
 		line("  whether the kept entries that are not known to be committed were acknowledged (%s). They now count as committed",
 			api.Plural(unsure, "entry", "entries"))
 	}
+
 	var join []string
 	for _, n := range p.Nodes {
 		join = append(join, n.Addr)

@@ -21,6 +21,7 @@ func runResize(ctx context.Context, args []string, io console) error {
 	f.Func("partitions", "new total `number` of partitions", optionalCount(&size.Partitions))
 	f.Func("replicas", "`number` of replicas; 0 follows the cluster up to three", optionalCount(&size.Replicas))
 	f.destructive()
+
 	return f.ask(args, func() string {
 		if *topic != "" && (size.Partitions == nil) == (size.Replicas == nil) {
 			return "want either -partitions or -replicas"

@@ -51,6 +51,7 @@ type ruleMistake struct {
 func runRulesCheck(_ context.Context, args []string, io console) error {
 	f := newFlags("rules check", rulesAbout, io)
 	_, rules, err := parseRulesFlags(f, args)
+
 	found := rules.Mistakes()
 	verdict := "the file loads, but has rules that match nothing"
 	invalid, isInvalid := errors.AsType[*auth.RuleError](err)
@@ -60,12 +61,14 @@ func runRulesCheck(_ context.Context, args []string, io console) error {
 	} else if err != nil {
 		return err
 	}
+
 	mistakes := []ruleMistake{}
 	var text strings.Builder
 	for _, m := range found {
 		mistakes = append(mistakes, ruleMistake{m.Line, m.Value, m.Allowed, isInvalid})
 		fmt.Fprintf(&text, "line %d has %.80q: want %s\n", m.Line, m.Value, m.Allowed)
 	}
+
 	if len(found) == 0 {
 		return f.show(mistakes, "no mistakes\n")
 	}
@@ -141,6 +144,7 @@ func accessOf(a auth.Access) (auth.Access, error) {
 		a.Operation = auth.Read
 		a.ViewOnly = true
 	}
+
 	if a.Topic != "" { // it may hold a store
 		of := permit.Of(a.Operation, a.Topic)
 		a.Operation = of.Operation

@@ -14,17 +14,20 @@ import (
 func runScan(ctx context.Context, args []string, io console) error {
 	f := newFlags("scan", "Scan prints a topic's values until it has caught up, then a cursor on standard error.", io)
 	cursor := f.String("cursor", "", "continue from the `cursor` of an earlier scan")
+
 	return f.askTopic(args, func(c *client.Client, topic string) error {
 		defer func() {
 			if *cursor != "" {
 				fmt.Fprintln(io.err, *cursor)
 			}
 		}()
+
 		for more := true; more; {
 			var page api.ScanPage
 			if err := c.CallJSON(ctx, http.MethodGet, client.TopicPath(topic, "/scan"), url.Values{"cursor": {*cursor}}, nil, &page); err != nil {
 				return err
 			}
+
 			var lines bytes.Buffer
 			for _, r := range page.Records {
 				_ = f.showRecord(&lines, r) // a buffer does not fail
@@ -32,6 +35,8 @@ func runScan(ctx context.Context, args []string, io console) error {
 			if _, err := lines.WriteTo(io.out); err != nil {
 				return err
 			}
+
+			// The cursor moves only past records that have been printed.
 			*cursor = string(page.Cursor)
 			more = page.More
 		}

@@ -36,6 +36,7 @@ const patience = 2 * time.Second
 func runStatus(ctx context.Context, args []string, io console) error {
 	f := newFlags("status", statusAbout, io)
 	topic := f.String("topic", "", "show the partitions of this `topic` only")
+
 	return f.ask(args, nothing, func(c *client.Client) error {
 		v := view{io: io, client: c, topic: *topic, nodes: map[string]*nodeView{}}
 		if err := v.ask(ctx); err != nil {
@@ -44,6 +45,7 @@ func runStatus(ctx context.Context, args []string, io console) error {
 		if err := v.mixed(); err != nil {
 			return err
 		}
+
 		v.askPrograms(ctx)
 		if f.json() {
 			return writeLine(io.out, v.reports())
@@ -98,6 +100,7 @@ func (v *view) ask(ctx context.Context) error {
 				first = cmp.Or(first, n.err)
 				continue
 			}
+
 			answered = true
 			for _, m := range n.Members {
 				if m.HTTP != "" && v.nodes[m.HTTP] == nil && !slices.Contains(unknown, m.HTTP) {
@@ -106,6 +109,7 @@ func (v *view) ask(ctx context.Context) error {
 			}
 		}
 	}
+
 	if !answered {
 		return first
 	}
@@ -196,6 +200,7 @@ func (v *view) mixed() error {
 		if n.err != nil || n.ID == 0 {
 			continue // it says nothing, or is in none yet
 		}
+
 		i := slices.IndexFunc(all, func(c *clusterView) bool { return c.has(n) })
 		if i < 0 {
 			i = len(all)
@@ -206,6 +211,7 @@ func (v *view) mixed() error {
 		}
 		all[i].nodes = append(all[i].nodes, fmt.Sprintf("%s (%s)", n.Name, n.http))
 	}
+
 	if len(all) < 2 {
 		return nil
 	}
@@ -262,6 +268,7 @@ func (v *view) print(out io.Writer) error {
 			fmt.Fprintf(w, "%s\t\t\t\t%s\n", name, v.silence(name))
 			continue
 		}
+
 		leads := 0
 		for _, g := range n.Groups {
 			if isLeader(g.Role) {
@@ -271,6 +278,7 @@ func (v *view) print(out io.Writer) error {
 		readiness := strings.TrimSuffix(string(n.Code)+": "+v.io.named(n.Reason), ": ")
 		fmt.Fprintf(w, "%s\t%d\t%d\t%s\t%s\n", name, leads, len(n.Groups), n.http, readiness)
 	}
+
 	if err := w.Flush(); err != nil {
 		return err
 	}
@@ -416,6 +424,7 @@ func (v *view) cell(g *groupView, node string) string {
 	if r.Role == "observer" { // raft's word; to a user that is a node that never votes
 		r.Role = "learner"
 	}
+
 	switch {
 	case v.node(node) == nil && (len(g.known.On) == 0 || slices.Contains(g.known.On, node)):
 		return "?"

@@ -97,6 +97,7 @@ func runDelete(ctx context.Context, args []string, io console) error {
 		"keep it so that it can be brought back for this `duration`, such as 7d; 0: delete it for good. "+
 			"Without this flag the node's -delete-grace counts")
 	f.destructive()
+
 	return f.askTopic(args, func(c *client.Client, topic string) error {
 		q := url.Values{}
 		if f.given("grace") {
@@ -106,6 +107,7 @@ func runDelete(ctx context.Context, args []string, io console) error {
 		if err := f.change(ctx, c, http.MethodDelete, client.TopicPath(topic, ""), q, nil, &deleted); err != nil {
 			return err
 		}
+
 		var t api.TopicAnswer // is asked for, as the grace may be the node's
 		back := ""
 		switch err := c.CallJSON(ctx, http.MethodGet, client.TopicPath(topic, ""), nil, nil, &t); {

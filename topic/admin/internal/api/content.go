@@ -87,8 +87,8 @@ func ContentOf(r *stele.Record, limit int) (c Content, size int) {
 		header := Header{Key: strings.Clone(h.Key)}
 		header.Value, header.Value64 = take(h.Value, limit)
 		c.Headers = append(c.Headers, header)
-		limit = limit - len(h.Value)
-		size = size + len(h.Key) + overhead
+		limit -= len(h.Value)
+		size += len(h.Key) + overhead
 	}
 	return c, size
 }

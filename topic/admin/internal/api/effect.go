@@ -102,6 +102,7 @@ func ShellWords(words ...string) string {
 func (e *Effect) Text(program string) string {
 	var text strings.Builder
 	line := func(label, s string) { fmt.Fprintf(&text, "%s: %s\n", label, Printable(s)) }
+
 	line("effect", e.Summary)
 	for _, c := range e.Counts {
 		line("  "+c.What, c.Amount())

@@ -18,6 +18,7 @@ func ParseFrom(s string) (stele.Start, error) {
 	case "end":
 		return stele.FromEnd(), nil
 	}
+
 	if t, err := time.Parse(time.RFC3339, s); err == nil {
 		return stele.FromTime(t), nil
 	}
@@ -26,6 +27,7 @@ func ParseFrom(s string) (stele.Start, error) {
 			return stele.FromTime(time.Now().Add(-d)), nil
 		}
 	}
+
 	n, err := strconv.ParseInt(s, 10, 64)
 	if err != nil || n < 0 {
 		return stele.Start{}, fmt.Errorf("from %q: want start, end or an offset from 0, or an RFC 3339 time, or a time such as '1h ago'", s)

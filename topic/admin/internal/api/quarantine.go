@@ -118,6 +118,7 @@ func RestoredOf(done *stele.Restored) RestoreAnswer {
 		Records:     done.Records,
 		Partitions:  []restoredPartition{},
 	}
+
 	for _, p := range done.Partitions {
 		out := restoredPartition{p.Partition, p.Dir, int64(p.Start), int64(p.End), p.Records, p.Restored, p.Found, nil}
 		for _, l := range p.Lost {

@@ -31,6 +31,7 @@ func RecoveriesOf(recoveries []stele.Recovery) (all []RecoveryInfo) {
 			Lost:       len(r.Lost),
 			Held:       r.DestructionHeld,
 		}
+
 		for _, n := range r.LeftBehind {
 			info.LeftBehind = append(info.LeftBehind, uint64(n))
 		}

@@ -82,6 +82,7 @@ func KnownPartitions(topics []stele.Topic, lost []stele.TopicPartition, names ma
 			if only != "" && t.Name != only {
 				continue
 			}
+
 			info := PartitionInfo{
 				Topic:     t.Name,
 				Partition: p.Index,

@@ -124,6 +124,7 @@ func (c *Client) AnyNode(ctx context.Context, each time.Duration, f func(ctx con
 	defer cancel()
 	deadline, _ := ctx.Deadline()
 	patience := min(ReadPatience, time.Until(deadline)/time.Duration(len(c.Addrs)))
+
 	var last error
 	for pause := 50 * time.Millisecond; ; pause = backoff.Next(pause, 0, time.Second) {
 		for range c.Addrs {
@@ -133,8 +134,9 @@ func (c *Client) AnyNode(ctx context.Context, each time.Duration, f func(ctx con
 			}
 			c.GoOn()
 			if RemoteOutcome(err) == stele.OutcomeUnknown {
-				return err
+				return err // another node could apply the change a second time
 			}
+
 			if last == nil || HasAnswered(err) || (ctx.Err() == nil && !HasAnswered(last)) {
 				last = err
 			}
@@ -142,6 +144,7 @@ func (c *Client) AnyNode(ctx context.Context, each time.Duration, f func(ctx con
 				break // or the next call would begin with the same node
 			}
 		}
+
 		c.http.CloseIdleConnections() // a load balancer may pick another node for a new one
 		if clock.Sleep(ctx, clock.System(), pause, nil) != nil {
 			return fmt.Errorf("tried until the timeout: %w", last)
@@ -246,17 +249,20 @@ func (c *Client) Stream(ctx context.Context, addr, method, path string, query ur
 		return answer, err
 	}
 	defer answer.Body.Close()
+
 	var told failure
 	text, err := io.ReadAll(io.LimitReader(answer.Body, 64<<10))
 	if err == nil {
 		err = json.Unmarshal(text, &told)
 	}
+
 	if c.creds.TLS == nil && bytes.HasPrefix(text, []byte("Client sent an HTTP request to an HTTPS server")) { // from net/http
 		return nil, &RemoteError{stele.OutcomeRefused, addr + " serves HTTPS: use -http-ca or -https, or -cert-dir", true, ""}
 	}
 	if err != nil || told.Error == "" {
 		return nil, foreignError(addr, answer, text, isHarmless(method, content))
 	}
+
 	if answer.StatusCode == http.StatusUnauthorized && c.creds.TokenSource != "" {
 		told.Error = fmt.Sprintf("%s refused the token from %s: %s", addr, c.creds.TokenSource, told.Error)
 	}
@@ -327,6 +333,7 @@ func (c *Client) JSONFrom(ctx context.Context, addr, method, path string, query 
 	case v == nil: // a host's catch-all page is not a success
 		v = new(json.RawMessage)
 	}
+
 	text, err := io.ReadAll(io.LimitReader(answer.Body, 64<<20))
 	if err != nil && method == http.MethodGet {
 		return &RemoteError{stele.OutcomeRetry, describeError(ctx, addr, err), false, ""}

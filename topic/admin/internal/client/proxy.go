@@ -38,6 +38,7 @@ func foreignError(addr string, answer *http.Response, body []byte, harmless bool
 	if strings.HasPrefix(text, "<") { // a page that repeats the status
 		text = "a proxy's error page"
 	}
+
 	e := &RemoteError{Outcome: stele.OutcomeUnknown, Answered: true}
 	switch status := answer.StatusCode; {
 	case status < 400, status == http.StatusNotFound, status == http.StatusMethodNotAllowed:
@@ -55,6 +56,7 @@ func foreignError(addr string, answer *http.Response, body []byte, harmless bool
 		e.Outcome = stele.OutcomeRetry
 		e.Answered = false
 	}
+
 	e.Text = fmt.Sprintf("%s answered %s: %.200s", addr, answer.Status, text)
 	if e.Code != "" {
 		return limitError{e}
@@ -72,6 +74,7 @@ func (c *Client) probe(ctx context.Context, addr string, patience time.Duration)
 	if c.probed == addr && time.Since(c.probedAt) < probeAge {
 		return nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	answer, err := c.send(ctx, addr, http.MethodGet, "/ready", nil, nil)
@@ -79,11 +82,13 @@ func (c *Client) probe(ctx context.Context, addr string, patience time.Duration)
 		return err
 	}
 	defer answer.Body.Close()
+
 	body, _ := io.ReadAll(io.LimitReader(answer.Body, 64<<10)) // the status says enough
 	unready := answer.StatusCode == http.StatusServiceUnavailable && strings.HasPrefix(string(body), `{"`)
 	if slices.Contains(gatewayStatuses, answer.StatusCode) && !unready {
 		return foreignError(addr, answer, body, true)
 	}
+
 	c.probed = addr
 	c.probedAt = time.Now()
 	return nil

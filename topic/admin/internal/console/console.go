@@ -150,12 +150,14 @@ func (p *page) start(name string, pairs ...string) *part {
 		result.Error = fmt.Sprintf("This needs %v access.", o.Access)
 		return result
 	}
+
 	values := url.Values{"timeout": {partTimeout}}
 	for pair := range slices.Chunk(pairs, 2) {
 		if pair[1] != "" {
 			values.Set(pair[0], pair[1])
 		}
 	}
+
 	p.loading.Go(func() {
 		if data, err := p.server.Call(p.w, p.r, o, values); err != nil {
 			result.Error = err.Error()

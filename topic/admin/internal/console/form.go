@@ -47,6 +47,7 @@ func (p *page) form() {
 	if !p.newForm() {
 		return
 	}
+
 	var target []string
 	for _, f := range p.Form.Fields {
 		if f.Fixed {
@@ -57,6 +58,7 @@ func (p *page) form() {
 	if name != "" {
 		p.load(name, target...)
 	}
+
 	if _, _, err := p.Form.Parse(p.formValues()); err == nil && p.Form.HasEffect() && p.May(p.Form.Name) {
 		_ = p.preview() // submitting the form reports an error
 	}
@@ -123,6 +125,7 @@ func (p *page) newForm() bool {
 		http.NotFound(p.w, p.r)
 		return false
 	}
+
 	f := &form{Op: o, ID: rand.Text(), Typed: get(o.Confirm), Back: backLink(o.Form.Back, p.Query)}
 	for _, param := range o.Params {
 		field := field{Param: param, Value: get(param.Name), Fixed: param.InPath}
@@ -131,6 +134,7 @@ func (p *page) newForm() bool {
 		}
 		f.Fields = append(f.Fields, field)
 	}
+
 	p.template = "form"
 	p.Title = strings.ToUpper(o.Summary[:1]) + o.Summary[1:]
 	p.Form = f
@@ -250,6 +254,7 @@ func describe(o *server.Op, given url.Values, result any) string {
 	case api.OrderAnswer:
 		return result.Done
 	}
+
 	values := url.Values{}
 	for _, param := range o.Params {
 		if v := given.Get(param.Name); v != "" {
@@ -260,6 +265,7 @@ func describe(o *server.Op, given url.Values, result any) string {
 	if err != nil || result == nil || o.Print == nil {
 		return ""
 	}
+
 	var text strings.Builder
 	o.Print(&text, in, result)
 	return text.String()

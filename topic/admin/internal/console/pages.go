@@ -31,6 +31,7 @@ func (p *page) paging() []string {
 func (p *page) overview() {
 	p.template = "overview"
 	p.Title = "Overview"
+
 	p.load("listProblems")
 	p.load("listMembers", "local", "true")
 	p.load("listTopics", "local", "true")
@@ -39,6 +40,7 @@ func (p *page) overview() {
 	p.load("listStores")
 	p.load("describeArchive")
 	p.Problems = linked(p.problems())
+
 	other := func(names ...string) bool {
 		return !strings.Contains(strings.ToLower(strings.Join(names, " ")), strings.ToLower(strings.TrimSpace(p.Query.Get("q"))))
 	}

@@ -92,6 +92,7 @@ func (p *page) showGroupProblems(group string) {
 		if of.Group != group {
 			continue
 		}
+
 		if found.Code == problem.RecordFailing.Code && of.Partition != nil && of.Offset != nil {
 			if p.May("skipRecord") {
 				n.Skip = link("do", "op", "skipRecord", "group", group, "topic", of.Topic, "partition", *of.Partition, "offset", *of.Offset)

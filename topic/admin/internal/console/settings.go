@@ -26,12 +26,14 @@ func settingsOf(o *server.Op, result any) map[string]string {
 	if json.Unmarshal(text, &fields) != nil {
 		return nil
 	}
+
 	settings := map[string]string{}
 	for _, p := range o.Params {
 		field, ok := fields[strings.ReplaceAll(p.Name, "-", "_")]
 		if !ok || p.InPath {
 			continue
 		}
+
 		var value string
 		if json.Unmarshal(field, &value) != nil { // a number or boolean
 			value = string(field)

@@ -52,6 +52,7 @@ func (s *groupScan) readSurvivors(off *storage.Offline) error {
 			break
 		}
 	}
+
 	if s.HighWatermark != s.CompactedBelow {
 		return fmt.Errorf("%s: compacted records end at offset %d instead of %d", s.st.Dir, s.HighWatermark, s.CompactedBelow)
 	}
@@ -69,6 +70,7 @@ func (s *groupScan) keep(fields []byte) error {
 	if pass != s.Compaction || int64(from) != s.HighWatermark {
 		return d.Err()
 	}
+
 	for batches := d.Rest(); len(batches) > 0; {
 		b, rest, err := topic.ReadBatch(batches)
 		if err == nil {

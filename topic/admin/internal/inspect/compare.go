@@ -64,6 +64,7 @@ func (all *Inspection) Compare() {
 			dirs[g] = d.Dir
 		}
 	}
+
 	for _, k := range keys {
 		c := compareGroups(of[k])
 		c.Topic = k.topic

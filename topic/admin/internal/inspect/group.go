@@ -39,14 +39,17 @@ func inspectGroup(off *storage.Offline, st storage.ReplicaState) (*group, error)
 			Commit:   uint64(st.Hard.Commit),
 		},
 	}
+
 	incarnation := s.setPlace(st)
 	if s.Topic != "" && st.Log.StartIndex <= firstIndex {
 		s.replay = newReplay(incarnation)
 	}
+
 	err := s.readFrames(off)
 	if err == nil {
 		err = s.readTail()
 	}
+
 	s.Records = s.hash.count
 	sum := s.hash.sum()
 	s.SHA256 = hex.EncodeToString(sum[:])
@@ -63,6 +66,7 @@ func (s *groupScan) readFrames(off *storage.Offline) error {
 			return err
 		}
 	}
+
 	for frame, err := range off.Frames(s.st.Replica) {
 		if err != nil {
 			return err
@@ -81,6 +85,7 @@ func (s *groupScan) readFrames(off *storage.Offline) error {
 func (s *groupScan) frame(f *storage.FrameView) error {
 	s.Entries++
 	s.reached = f.Index
+
 	verdict := f.Verdict
 	base := f.BaseOffset
 	var b topic.Batch

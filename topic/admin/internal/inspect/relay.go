@@ -40,11 +40,13 @@ func (m relayMarks) admit(b topic.Batch) bool {
 	if data[16] != 2 || data[80] != 2 {
 		return true
 	}
+
 	d := codec.NewDecoder(data[82:], topic.ErrCorruptBatch)
 	stream := relayStream{string(d.Take(16)), d.Uvarint(), d.Uvarint()}
 	if stream.channel&copystate.Redrive != 0 {
 		return m.redrives.Admit(clause(data, 2)) == nil
 	}
+
 	first := []uint64{d.Uvarint(), d.Uvarint()}
 	last := []uint64{d.Uvarint(), d.Uvarint()}
 	if slices.Compare(first, m.last[stream]) <= 0 {

@@ -137,6 +137,7 @@ func (all *Inspection) Verdict() string {
 			different++
 		}
 	}
+
 	var parts []string
 	if damage+different > 0 {
 		parts = append(parts, fmt.Sprintf("places that are damaged: %d; partitions that differ: %d", damage, different))

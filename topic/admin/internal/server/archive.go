@@ -35,6 +35,7 @@ func (s *Server) describeArchive(context.Context, none) (api.Archive, error) {
 	if a == nil {
 		return api.Archive{}, nil
 	}
+
 	return api.Archive{
 		Enabled:   true,
 		History:   a.History,
@@ -65,6 +66,7 @@ func printArchive(w io.Writer, _ none, a api.Archive) {
 	default:
 		fmt.Fprintf(w, "archived up to %s (%s ago), in point %d of history %s\n", a.Verified.Format(time.RFC3339), a.Age, a.Point, a.History)
 	}
+
 	fmt.Fprintln(w, "writer:", cmp.Or(a.Writer, "none"))
 	if len(a.Exclude) > 0 {
 		fmt.Fprintln(w, "excluded:", strings.Join(a.Exclude, ","))

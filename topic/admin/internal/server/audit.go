@@ -25,6 +25,7 @@ func (o *Op) target(values url.Values, body any) string {
 			parts = append(parts, fmt.Sprintf("%s=%.255s", p.Name, values.Get(p.Name)))
 		}
 	}
+
 	switch body := body.(type) {
 	case *api.WriteRequest:
 		topics := map[string]bool{}

@@ -80,6 +80,7 @@ func (s *Server) backup(_ context.Context, w http.ResponseWriter, r *http.Reques
 	if err != nil {
 		return err
 	}
+
 	ctx, cancel := s.untilStop(r)
 	defer cancel()
 	out := &transfer{w: w}
@@ -88,6 +89,8 @@ func (s *Server) backup(_ context.Context, w http.ResponseWriter, r *http.Reques
 		AcceptLoss: in.AcceptLoss,
 		Since:      backup.Cursor(since),
 	})
+
+	// The status has been sent, so the error goes in a trailer.
 	if err != nil && out.written {
 		_, _ = out.Write(nil) // renews the deadline
 		w.Header().Set(api.BackupError, err.Error())
@@ -116,6 +119,7 @@ func (in restoreIn) config() (backup.RestoreConfig, error) {
 		NoQueues:      in.NoQueues,
 		NoAttachments: in.NoAttachments,
 	}
+
 	for _, pair := range in.Rename {
 		from, to, ok := strings.Cut(pair, "=")
 		if _, repeated := cfg.Rename[from]; !ok || repeated {

@@ -72,6 +72,7 @@ func (b *browser) oldestFirst(ctx context.Context, first, last uint32) error {
 			from = api.Origin{Start: stele.FromOffset(offset)}
 		}
 	}
+
 	for p := first; ; p, from = p+1, b.in.From.Origin {
 		more, err := b.partition(ctx, stele.TopicPartition{Topic: b.in.Topic, Partition: p}, from)
 		switch {
@@ -93,11 +94,13 @@ func (b *browser) partition(ctx context.Context, tp stele.TopicPartition, from a
 	if err != nil {
 		return false, err
 	}
+
 	err = visitRecords(ctx, b.node, tp, first, end, func(at stele.Offset, r *stele.Record) bool {
 		more = b.full() || b.read >= searchBytes
 		if more {
 			return false
 		}
+
 		b.read += searchCost(r)
 		if b.wants(r) {
 			b.add(api.Record{Partition: tp.Partition, Offset: int64(at), Content: b.content(r)})

@@ -93,6 +93,7 @@ func (s *Server) addScheduled(ctx context.Context, in addScheduledIn) (api.Added
 	if err != nil {
 		return api.Added{}, err
 	}
+
 	it := schedule.Item{
 		ID:     in.ID,
 		Topic:  in.Topic,
@@ -104,6 +105,7 @@ func (s *Server) addScheduled(ctx context.Context, in addScheduledIn) (api.Added
 	if in.Key != "" {
 		it.Record.Key = []byte(in.Key)
 	}
+
 	if !in.IfAbsent {
 		return api.Added{Added: true}, scheduler.Add(ctx, it)
 	}

@@ -52,6 +52,7 @@ type part struct {
 func count(ctx context.Context, e *api.Effect, parts ...part) {
 	ctx, cancel := context.WithTimeout(ctx, effectWait)
 	defer cancel()
+
 	found := make([]api.Effect, len(parts))
 	var calls sync.WaitGroup
 	for i, p := range parts {
@@ -62,6 +63,7 @@ func count(ctx context.Context, e *api.Effect, parts ...part) {
 		})
 	}
 	calls.Wait()
+
 	for _, f := range found {
 		e.Counts = append(e.Counts, f.Counts...)
 		e.Dependents = append(e.Dependents, f.Dependents...)
@@ -157,6 +159,7 @@ func withEffect(v any, e *api.Effect) any {
 	enc := json.NewEncoder(&text)
 	enc.SetEscapeHTML(false)
 	_ = enc.Encode(v) // results always encode
+
 	text.Truncate(text.Len() - len("}\n"))
 	if text.Len() > len("{") {
 		text.WriteByte(',')

@@ -109,6 +109,7 @@ func (s *Server) deleteGroupEffect(ctx context.Context, in groupRef) (e api.Effe
 	if err != nil {
 		return e, err
 	}
+
 	e.Summary = "deletes the group " + in.Group + " and its offsets"
 	consumed := api.Count{What: "consumed records that are still stored"}
 	first := 0
@@ -118,11 +119,13 @@ func (s *Server) deleteGroupEffect(ctx context.Context, in groupRef) (e api.Effe
 		} else {
 			consumed.N += int64(max(p.Offset-p.Start, 0))
 		}
+		// The partitions are sorted by topic, and each topic needs an undo command of its own.
 		if i+1 == len(g.Partitions) || g.Partitions[i+1].Topic != p.Topic {
 			oldOffsets(&e, "reset", in.Group, g.Partitions[first:i+1])
 			first = i + 1
 		}
 	}
+
 	e.Counts = []api.Count{consumed, {What: "records not yet consumed", N: g.Lag, AtLeast: consumed.AtLeast}}
 	e.Note("a consumer that joins it again begins at its Start: by default it consumes all stored records again")
 	describeMembers(&e, g)

@@ -14,6 +14,7 @@ func (s *Server) decommissionEffect(ctx context.Context, in decommissionIn) (e a
 	if err != nil {
 		return e, err
 	}
+
 	e.Summary = "removes the node " + plan.Name + ", whose directory can then never return"
 	var moved int64
 	for _, m := range plan.Moves {
@@ -23,12 +24,14 @@ func (s *Server) decommissionEffect(ctx context.Context, in decommissionIn) (e a
 	}
 	e.Count("replicas moved", moved)
 	e.Count("replicas dropped", int64(len(plan.Moves))-moved)
+
 	for i, step := range plan.Steps {
 		e.Note("step %d: %s", i+1, step)
 	}
 	for _, b := range plan.Blocked {
 		e.Note("in the way: %s", b.Reason)
 	}
+
 	e.Note("the undo works until the node is out")
 	e.UndoWith("decommission", "-name", plan.Name, "-cancel")
 	e.Harmless = !in.Force && slices.ContainsFunc(s.node.Members(), func(m stele.Member) bool { // repeating it shows the progress

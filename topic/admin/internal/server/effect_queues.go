@@ -66,6 +66,7 @@ func (b backlog) describe(e *api.Effect, in queueRef) {
 		e.Note("the queue's position is not known until all nodes are upgraded")
 		return
 	}
+
 	items := make([]string, len(b.oldest))
 	repeated := int64(0)
 	for p, offset := range b.oldest {
@@ -75,6 +76,7 @@ func (b backlog) describe(e *api.Effect, in queueRef) {
 	list := strings.Join(items, ",")
 	e.Was("offsets", list)
 	e.UndoWith(in.command("replay", "-from", list)...)
+
 	if repeated > 0 {
 		e.Note("the undo begins at each partition's oldest unfinished job, so it repeats %s",
 			api.Plural(int(repeated), "finished job", "finished jobs"))
@@ -160,6 +162,7 @@ func (s *Server) replayEffect(ctx context.Context, in replayIn) (e api.Effect, _
 	if err != nil {
 		return e, err
 	}
+
 	// Within a backlog, the finished jobs on each side of the new position are not known.
 	skipped := api.Count{What: "unfinished jobs skipped"}
 	repeated := api.Count{What: "finished jobs delivered again"}
@@ -172,6 +175,7 @@ func (s *Server) replayEffect(ctx context.Context, in replayIn) (e api.Effect, _
 			repeated.AtLeast = true
 		}
 	}
+
 	e.Summary = fmt.Sprintf("restarts %s, and ends all its leases", in.phrase())
 	e.Counts = []api.Count{skipped, repeated}
 	b.describe(&e, in.queueRef)
@@ -222,9 +226,11 @@ func (s *Server) describeFinished(ctx context.Context, e *api.Effect, q *stele.Q
 	if err != nil {
 		return err
 	}
+
 	l := s.newLoss(ctx, t)
 	for p, b := range partitions {
 		l.below[uint32(p)] = b.Oldest
+		// An older leader does not report the offset, so assume that all records are finished.
 		if b.Oldest == stele.NoOffset {
 			l.below[uint32(p)] = math.MaxInt64
 		}

@@ -69,6 +69,7 @@ func (s *Server) breakLeaseEffect(ctx context.Context, in breakIn) (e api.Effect
 	if in.Token != 0 && in.Token != l.Token {
 		return e, errNoEntry
 	}
+
 	e.Summary = fmt.Sprintf("takes the lease with token %d of the set %s from its holder", l.Token, in.Store)
 	e.Private = true
 	e.Count("waiters", int64(l.Waiters))

@@ -85,6 +85,7 @@ func (s *Server) undoFromArchive(ctx context.Context, e *api.Effect, topic strin
 	if _, archived := s.archiveOf(topic); !archived {
 		return func() {}
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	point := make(chan string, 1)
 	if t, _ := s.node.Internals().Meta.Topic(topic); t.Deletion.At != 0 { // points lack a topic during its grace period
@@ -92,6 +93,7 @@ func (s *Server) undoFromArchive(ctx context.Context, e *api.Effect, topic strin
 	} else {
 		go func() { point <- s.lastPoint(ctx, topic) }()
 	}
+
 	return func() {
 		cancel()
 		e.Note("STORE stands for the archive's location; if the point lacks the topic, take an earlier one")
@@ -217,6 +219,7 @@ func (s *Server) trimEffect(ctx context.Context, in trimIn) (e api.Effect, _ err
 	if err != nil {
 		return e, err
 	}
+
 	p := uint32(in.Partition)
 	_, err = s.locate(ctx, in.Topic, map[uint32]stele.Start{p: stele.FromOffset(in.Before)})
 	if outside, ok := errors.AsType[*stele.OutOfRangeError](err); ok && in.Before < outside.Start {
@@ -225,6 +228,7 @@ func (s *Server) trimEffect(ctx context.Context, in trimIn) (e api.Effect, _ err
 	if err != nil {
 		return e, err
 	}
+
 	e.Summary = fmt.Sprintf("permanently deletes the records of %s/%d before offset %d", in.Topic, p, in.Before)
 	l := s.newLoss(ctx, t)
 	l.below = map[uint32]stele.Offset{p: in.Before}
@@ -240,6 +244,7 @@ func (s *Server) resizeEffect(ctx context.Context, in topicWith[api.ResizeReques
 	if err != nil {
 		return e, err
 	}
+
 	switch size, c := in.Body, t.Config; {
 	case (size.Partitions == nil) == (size.Replicas == nil):
 		return e, errOneSize
@@ -257,6 +262,7 @@ func (s *Server) resizeEffect(ctx context.Context, in topicWith[api.ResizeReques
 		if t.MinReplicas != 0 { // it follows the cluster
 			old = 0
 		}
+
 		e.Summary = fmt.Sprintf("gives each partition of %s %s", t.Name, api.Plural(replicas, "replica", "replicas"))
 		e.Harmless = replicas >= c.Replicas
 		e.Count("replicas deleted", int64(c.Replicas-min(replicas, c.Replicas))*int64(c.Partitions))

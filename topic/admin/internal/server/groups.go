@@ -137,6 +137,7 @@ func (s *Server) moveGroup(
 	case in.Partition != nil:
 		return move(ctx, in.Group, in.Topic, to.all, *in.Partition)
 	}
+
 	parts, err := s.node.Internals().Await(ctx, "move a group", 0)
 	if err != nil {
 		return err
@@ -192,6 +193,7 @@ func (s *Server) transformGroup(joining context.Context, w http.ResponseWriter, 
 			return err
 		}
 	}
+
 	return s.stream(w, r, func(ctx context.Context, out *recordWriter) error {
 		if err := out.flush(); err != nil {
 			return err
@@ -240,6 +242,7 @@ func (o *recordWriter) forward(ctx context.Context, consumer *stele.Consumer, li
 		}
 		records = records[:min(int64(len(records)), limit)]
 		limit -= int64(len(records))
+
 		for _, r := range records {
 			o.partition = r.Partition
 			o.record(r.Offset, &r.Record)
@@ -247,6 +250,9 @@ func (o *recordWriter) forward(ctx context.Context, consumer *stele.Consumer, li
 		if err := o.flush(); err != nil {
 			return err
 		}
+
+		// Commit only after the flush, so that a failed write skips no record. The next owner of a revoked partition repeats
+		// them.
 		if err := consumer.CommitRecords(ctx, records...); err != nil && !errors.Is(err, stele.ErrRevoked) {
 			return err
 		}

@@ -83,7 +83,7 @@ func (s *Server) listDeadLetters(ctx context.Context, in lettersIn) (api.Page[ap
 			p.add(api.DeadLetterOf(&l, p.content(&l.Record)))
 		}
 		p.page.Cursor = api.Itoa(l.Offset + 1)
-		read = read + searchCost(&l.Record)
+		read += searchCost(&l.Record)
 	}
 
 	p.page.Cursor = ""

@@ -89,6 +89,7 @@ func (l *loss) describe(ctx context.Context, e *api.Effect) {
 	if !l.whole && records.N == 0 && !records.AtLeast {
 		return
 	}
+
 	silent := 0
 	for _, t := range l.survey.Topics {
 		for _, p := range t.Partitions {
@@ -100,6 +101,7 @@ func (l *loss) describe(ctx context.Context, e *api.Effect) {
 	if silent > 0 {
 		e.Note("dependents may be missing: no leader reported for %s", api.Plural(silent, "partition", "partitions"))
 	}
+
 	l.queues(e)
 	l.groups(e)
 	count(ctx, e, part{"dead letters of queues", l.queueLetters}, part{"dead letters of groups", l.groupLetters},
@@ -202,6 +204,7 @@ func (l *loss) groupLetters(ctx context.Context, e *api.Effect) error {
 	if r == nil {
 		return nil
 	}
+
 	end := min(l.cut(0), r.End)
 	groups := map[string]bool{}
 	tp := stele.TopicPartition{Topic: l.topic.Name}
@@ -213,6 +216,7 @@ func (l *loss) groupLetters(ctx context.Context, e *api.Effect) error {
 		}
 		return true
 	})
+
 	for _, g := range l.survey.Groups(l.reports) { // anyone may write such a header
 		if groups[g.Name] {
 			e.Affects("the group %s, whose dead letters it holds", g.Name)
@@ -241,6 +245,7 @@ func (l *loss) scheduled(ctx context.Context, e *api.Effect) (failed error) {
 	if !l.whole {
 		return nil
 	}
+
 	stores, _ := l.listStores(ctx, none{}) // it reads only memory
 	for _, store := range stores {
 		if store.Kind != "schedule" {
@@ -262,6 +267,7 @@ func (l *loss) countScheduled(ctx context.Context, store string) (c api.Count, _
 	if err != nil {
 		return c, err
 	}
+
 	seen := 0
 	for it, err := range scheduler.All(ctx) {
 		if err != nil || seen == maxCounted {

@@ -93,6 +93,7 @@ func (s *Server) planDecommission(ctx context.Context, in planIn) (a api.PlanAns
 	if err != nil {
 		return a, err
 	}
+
 	a = api.PlanAnswer{
 		Name:    plan.Name,
 		ID:      uint64(plan.Node),
@@ -103,6 +104,7 @@ func (s *Server) planDecommission(ctx context.Context, in planIn) (a api.PlanAns
 	for _, step := range plan.Steps {
 		a.Steps = append(a.Steps, step.String())
 	}
+
 	names := api.NamesOfMembers(s.node.Members())
 	for _, m := range plan.Moves {
 		a.Moves = append(a.Moves, api.MoveInfo{

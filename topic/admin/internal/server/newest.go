@@ -144,6 +144,7 @@ func (b *browser) advance(ctx context.Context, t *tail) error {
 		b.read += cost
 		return err
 	}
+
 	f := t.found[len(t.found)-1]
 	t.found = t.found[:len(t.found)-1]
 	record := api.Record{Partition: t.Partition, Offset: int64(f.offset), Content: f.content}
@@ -152,6 +153,8 @@ func (b *browser) advance(ctx context.Context, t *tail) error {
 		b.add(record)
 		return nil
 	}
+
+	// The record was too large to keep from the window, so it is read again.
 	return visitRecords(ctx, b.node, t.TopicPartition, f.offset, f.offset+1, func(_ stele.Offset, r *stele.Record) bool {
 		record.Content = b.content(r)
 		b.add(record)

@@ -260,12 +260,14 @@ func (s *Server) CallWithEffect(
 		}
 		return err
 	})
+
 	if WasSent(err) {
 		err = nil
 	}
 	if err != nil && outcomeOf(err) != stele.OutcomeUnknown {
 		effect = nil
 	}
+
 	subject := o.onSubject(s, request{Values: values})[0]
 	if effect != nil {
 		effect = new(s.visible(r, subject, *effect))

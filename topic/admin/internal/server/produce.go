@@ -140,6 +140,7 @@ func inBatches(records []stele.Record, produce func([]stele.Record) ([]stele.Pos
 		if err == nil {
 			at, err = produce(records[:n])
 		}
+
 		n = max(n, 1)
 		for i := range n {
 			if err == nil || (i < len(at) && at[i].Offset != topic.NoOffset) { // some of it, if the topic's batches are smaller
@@ -148,6 +149,7 @@ func inBatches(records []stele.Record, produce func([]stele.Record) ([]stele.Pos
 				results = append(results, api.Result{Err: err})
 			}
 		}
+
 		records = records[n:]
 		if err != nil {
 			for range records {
@@ -196,6 +198,7 @@ func leaderless(st stele.Status, topic string) string {
 			return "lost: " + lostNote(at)
 		}
 	}
+
 	if n := len(without); n > 5 {
 		without = append(without[:5], fmt.Sprintf("%d more", n-5))
 	}
@@ -235,6 +238,7 @@ func encodeResults(results []api.Result) []byte {
 		for i+n < len(results) && follows(&results[i+n], first, n) {
 			n++
 		}
+
 		if first.Err == nil {
 			b = fmt.Appendf(b, "ok %d %d %d\n", n, first.At.Partition, first.At.Offset)
 		} else {
@@ -263,10 +267,12 @@ func (s *Server) put(ctx context.Context, in topicWith[api.PutRequest]) (at api.
 	if request.Key == "" {
 		return at, badRequest("key is missing")
 	}
+
 	record := stele.Record{Key: []byte(request.Key)}
 	if request.Value != nil {
 		record.Value = []byte(*request.Value)
 	}
+
 	t, err := s.node.DescribeTopic(ctx, name)
 	if err != nil {
 		return at, err
@@ -275,6 +281,7 @@ func (s *Server) put(ctx context.Context, in topicWith[api.PutRequest]) (at api.
 	if err != nil {
 		return at, err
 	}
+
 	at.Partition = stele.PartitionOf(record.Key, t.Config.Partitions)
 	if request.IfNext != nil {
 		at.Offset = *request.IfNext

@@ -34,6 +34,7 @@ func (s *Server) listGroupLags(ctx context.Context, _ none) (api.GroupLags, erro
 		survey.Members = append(survey.Members, status.Member{Member: m.Member})
 	}
 	source.Gather(ctx, survey.Members)
+
 	list := api.GroupLags{Groups: []api.GroupLag{}}
 	partitions := survey.Partitions()
 	for _, g := range survey.Groups(partitions) {
@@ -45,6 +46,8 @@ func (s *Server) listGroupLags(ctx context.Context, _ none) (api.GroupLags, erro
 			Partial: g.Incomplete,
 		})
 	}
+
+	// The groups of a coordinator that has not reported are missing from the list.
 	for _, t := range survey.Topics {
 		for _, p := range t.Partitions {
 			list.Partial = list.Partial || (t.Name == reserved.Coordinators && !partitions[p.Group].Known())
@@ -83,11 +86,13 @@ func (s *Server) checkNext(ctx context.Context, in skipIn) error {
 	if err != nil {
 		return err
 	}
+
 	tp := in.partition()
 	i := slices.IndexFunc(info.Partitions, func(p stele.GroupPartition) bool { return p.Topic == tp.Topic && p.Partition == tp.Partition })
 	if i < 0 {
 		return badRequest("group %s does not consume %v", in.Group, tp)
 	}
+
 	p := info.Partitions[i]
 	next := max(p.Offset, p.Start)
 	switch {
@@ -98,6 +103,7 @@ func (s *Server) checkNext(ctx context.Context, in skipIn) error {
 	case in.Offset >= p.End:
 		return badRequest("%v has no offset %d: it ends before %d", tp, in.Offset, p.End)
 	}
+
 	earlier := false // compaction may have removed what lies between
 	err = visitRecords(ctx, s.node, tp, next, in.Offset, func(stele.Offset, *stele.Record) bool {
 		earlier = true

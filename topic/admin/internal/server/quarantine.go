@@ -87,6 +87,7 @@ func (s *Server) restoreQuarantined(ctx context.Context, in struct{ Body api.Res
 		Resume:  q.Resume,
 		Config:  stele.TopicConfig{Partitions: q.Partitions, Replicas: q.Replicas},
 	})
+
 	answer := api.RestoredOf(&done)
 	var failed *stele.RestoreError
 	if errors.As(err, &failed) && done.Topic.Name != "" {

@@ -284,6 +284,7 @@ func (s *Server) receive(ctx context.Context, in receiveIn) ([]api.QueueMessage,
 	if err != nil {
 		return nil, err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
 	defer context.AfterFunc(s.lifetime, cancel)()
@@ -291,6 +292,7 @@ func (s *Server) receive(ctx context.Context, in receiveIn) ([]api.QueueMessage,
 	if err != nil && ctx.Err() == nil {
 		return nil, err
 	}
+
 	all := make([]api.QueueMessage, len(messages))
 	for i, m := range messages {
 		all[i] = api.QueueMessage{
@@ -373,6 +375,7 @@ func (s *Server) replayOffsets(ctx context.Context, in replayIn) ([]stele.Offset
 	if err != nil {
 		return nil, err
 	}
+
 	offsets := make([]stele.Offset, len(t.Partitions))
 	for p := range offsets {
 		offset, ok := found[uint32(p)]

@@ -72,6 +72,7 @@ func (s *Server) consume(opening context.Context, w http.ResponseWriter, r *http
 	if slices.Contains(s.node.Status().Lost, tp) {
 		return &requestError{http.StatusGone, stele.OutcomeRetry, lostNote(tp)}
 	}
+
 	end := stele.Offset(math.MaxInt64)
 	if !in.Follow {
 		if end, err = endOf(opening, s.node, tp); err != nil {
@@ -85,6 +86,7 @@ func (s *Server) consume(opening context.Context, w http.ResponseWriter, r *http
 		}
 		in.From.Start = stele.FromOffset(first)
 	}
+
 	reader, err := s.node.NewReader(opening, tp, in.From.Start)
 	if err != nil {
 		return err
@@ -140,6 +142,7 @@ func (o *recordWriter) copy(ctx context.Context, reader *stele.Reader, end stele
 		if err != nil {
 			return next, err
 		}
+
 		for next < end && limit > 0 && view.Next() {
 			if view.Offset() > next { // compacted: what replaced the missing records may lie beyond end
 				end = max(end, reader.HighWatermark())

@@ -88,6 +88,7 @@ func (s *Server) jobsOf(ctx context.Context, team recurring.Team) (all []api.Rec
 	if err != nil {
 		return nil, err
 	}
+
 	for it, err := range scheduler.All(ctx) {
 		if err != nil {
 			return nil, err
@@ -118,6 +119,7 @@ func (s *Server) listRecurring(ctx context.Context, in listRecurringIn) ([]api.R
 		all = append(all, jobs...)
 	}
 	slices.SortFunc(all, func(a, b api.RecurringJob) int { return cmp.Compare(a.Name, b.Name) })
+
 	var calls errgroup.Group
 	calls.SetLimit(jobsAtOnce)
 	for i := range all {
@@ -145,6 +147,7 @@ func (s *Server) addJobState(ctx context.Context, j *api.RecurringJob) error {
 func (s *Server) addLastRun(ctx context.Context, j *api.RecurringJob) error {
 	ctx, cancel := context.WithTimeout(ctx, jobStateTime)
 	defer cancel()
+
 	job := recurring.JobOf(j.Name)
 	runs, err := openStore(ctx, s, "kv", storeRef{job.Runs()}, kv.Open)
 	var e kv.Entry
@@ -154,6 +157,7 @@ func (s *Server) addLastRun(ctx context.Context, j *api.RecurringJob) error {
 	if errors.Is(err, stele.ErrTopicNotFound) || errors.Is(err, kv.ErrNotFound) {
 		return nil
 	}
+
 	if r := recurring.Decode(e.Value); !r.Started.IsZero() {
 		j.LastRun = &api.RecurringRun{
 			Due:      r.Due,

@@ -44,18 +44,22 @@ func (s *Server) scan(ctx context.Context, in scanIn) (api.ScanPage, error) {
 		return page, err
 	}
 	defer reader.Close()
+
 	for record, err := range reader.Records(ctx) {
 		if err == nil {
 			line := api.LineOf(record.Partition, record.Offset, &record.Record)
 			page.Records = append(page.Records, line)
-			size = size + record.Size()
+			size += record.Size()
 		} else if len(page.Records) == 0 {
 			return page, err
 		}
+
+		// After an error, the records so far are still a page, and the next request continues from there.
 		if page.More = err != nil || len(page.Records) == pageRecords || size >= pageBytes; page.More {
 			break
 		}
 	}
+
 	page.Cursor = reader.Cursor()
 	return page, nil
 }

@@ -78,6 +78,7 @@ func (s *Server) listPartitions(ctx context.Context, in partitionsIn) ([]api.Pla
 	} else {
 		t, err = s.node.DescribeTopic(ctx, in.Topic)
 	}
+
 	names := api.NamesOfMembers(s.node.Members())
 	all := []api.Placement{}
 	for _, p := range t.Partitions {

@@ -85,6 +85,7 @@ func (n *Config) members(known []stele.Member) []api.MemberAnswer {
 			all = append(all, api.MemberAnswer{Name: p.Name, Addr: p.Addr, HTTP: p.HTTP})
 		}
 	}
+
 	at := map[string]int{}
 	for _, m := range known {
 		i, ok := at[m.Name]

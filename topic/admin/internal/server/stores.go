@@ -164,6 +164,7 @@ func (s *Server) listLeases(ctx context.Context, in prefixIn) (page api.Page[api
 	if err != nil {
 		return page, err
 	}
+
 	read := func(cursor string) (access.Page[lease.Entry], error) {
 		return lease.Internals().List(set, ctx, in.Prefix, cursor)
 	}
@@ -234,6 +235,7 @@ func (s *Server) listScheduled(ctx context.Context, in scheduledIn) (page api.Pa
 	if err != nil {
 		return page, err
 	}
+
 	read := func(cursor string) (access.Page[schedule.Item], error) {
 		return schedule.Internals().List(scheduler, ctx, cursor)
 	}
@@ -259,6 +261,7 @@ func (s *Server) getScheduled(ctx context.Context, in idIn) (api.Scheduled, erro
 	if err != nil {
 		return api.Scheduled{}, err
 	}
+
 	it, found, err := scheduler.Get(ctx, in.ID)
 	if err == nil && !found {
 		err = errNoEntry

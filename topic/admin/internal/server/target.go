@@ -25,6 +25,7 @@ func (t *target) UnmarshalText(text []byte) (err error) {
 		t.all, err = api.ParseFrom(string(text))
 		return err
 	}
+
 	t.each = map[uint32]stele.Start{}
 	for item := range strings.SplitSeq(string(text), ",") {
 		number, position, _ := strings.Cut(item, "=")
@@ -68,6 +69,7 @@ func (s *Server) locate(ctx context.Context, topic string, starts map[uint32]ste
 	if err != nil {
 		return nil, err
 	}
+
 	offsets := map[uint32]stele.Offset{}
 	for i, p := range partitions {
 		offsets[p] = found[i]

@@ -117,6 +117,7 @@ func (s *Server) beginUpload(_ context.Context, in restoreIn) (api.Upload, error
 	if err != nil {
 		return api.Upload{}, err
 	}
+
 	if !s.desk.enter() {
 		return api.Upload{}, errStopping
 	}
@@ -127,6 +128,7 @@ func (s *Server) beginUpload(_ context.Context, in restoreIn) (api.Upload, error
 		text := fmt.Sprintf("the node has %d uploads in progress", maxUploads)
 		return api.Upload{}, &requestError{http.StatusServiceUnavailable, stele.OutcomeRetry, text}
 	}
+
 	go func() {
 		defer s.desk.leave()
 		defer close(u.done)
