@@ -9,6 +9,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/stelelog/stele/internal/fsync"
 )
 
 // # Adoption
@@ -482,9 +484,9 @@ func (a *adoption) mark(s *logSet) error {
 			return err
 		}
 		a.rel = a.done.Dir
-	} else if err := replaceFile(a.FS, a.path(reasonFile), encodeReason(a.stem, why)); err != nil {
+	} else if err := fsync.ReplaceFile(a.FS, a.path(reasonFile), encodeReason(a.stem, why)); err != nil {
 		return err
 	}
 
-	return replaceFile(a.FS, a.path(markerFile), encodeMarker(a.Topic, a.Incarnation))
+	return fsync.ReplaceFile(a.FS, a.path(markerFile), encodeMarker(a.Topic, a.Incarnation))
 }

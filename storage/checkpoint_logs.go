@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"sync"
 	"sync/atomic"
+
+	"github.com/stelelog/stele/internal/fsync"
 )
 
 const (
@@ -101,7 +103,7 @@ func (l *Log) prepareDir() bool {
 
 // link makes the directory names of logs durable with one sync of their parent.
 func (s *logSet) link(parent string, logs []*Log) {
-	err := syncDir(s.retrying(), parent)
+	err := fsync.Dir(s.retrying(), parent)
 	for _, l := range logs {
 		if err != nil {
 			_ = l.fail(fmt.Errorf("storage: sync %s: %w", parent, err))

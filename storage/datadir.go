@@ -9,6 +9,9 @@ import (
 	"strings"
 	"sync"
 	"syscall"
+
+	"github.com/stelelog/stele/internal/fsync"
+	"github.com/stelelog/stele/internal/sealed"
 )
 
 const (
@@ -78,7 +81,7 @@ func (h *dataDir) identify(name, cluster string, random func() uint64) error {
 	switch err := readFormat(h.fs, h.dir); {
 	case empty && isMissing(err):
 		path := h.fs.PathJoin(h.dir, formatFile)
-		if err := replaceFile(h.fs, path, encodeSealed(formatKind, formatVersion, nil)); err != nil {
+		if err := fsync.ReplaceFile(h.fs, path, sealed.Encode(formatKind, formatVersion, nil)); err != nil {
 			return fmt.Errorf("storage: write %s: %w", path, err)
 		}
 	case isMissing(err):
@@ -109,7 +112,7 @@ func (h *dataDir) identify(name, cluster string, random func() uint64) error {
 	}
 
 	// An earlier process may have crashed before syncing the directory.
-	if err := syncDir(h.fs, h.dir); err != nil {
+	if err := fsync.Dir(h.fs, h.dir); err != nil {
 		return fmt.Errorf("storage: sync %s: %w", h.dir, err)
 	}
 	h.mu.identity = id
@@ -162,12 +165,12 @@ func readFormat(fsys FS, dir string) error {
 		return err
 	}
 
-	version, err := sealedVersion(formatKind, text)
+	version, err := sealed.Version(formatKind, text)
 	if err == nil {
 		if version > formatVersion {
 			return &FormatError{Path: path, Reason: fmt.Sprintf("format version %d, this release supports %d", version, formatVersion)}
 		}
-		_, err = decodeSealed(text)
+		_, err = sealed.Decode(text)
 	}
 	if err != nil {
 		return &DamageError{Path: path, Reason: err.Error()}
@@ -227,7 +230,7 @@ func syncParent(fsys FS, path string) error {
 		return nil
 	}
 
-	err := syncDir(fsys, parent)
+	err := fsync.Dir(fsys, parent)
 	if errors.Is(err, fs.ErrPermission) {
 		return nil
 	}

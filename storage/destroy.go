@@ -11,6 +11,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/stelelog/stele/internal/fsync"
 	"github.com/stelelog/stele/internal/proof"
 )
 
@@ -255,7 +256,7 @@ func (s *logSet) destroyMetadata(r ReplicaID) (all Destroyed, err error) {
 		all.Dirs = append(all.Dirs, quarantineDir+"/"+base)
 	}
 
-	if err := syncDir(s.fs, root); !isMissing(err) {
+	if err := fsync.Dir(s.fs, root); !isMissing(err) {
 		return all, err
 	}
 	return all, nil
@@ -293,7 +294,7 @@ func (s *logSet) quarantineReplica(
 	}
 
 	// The directory leaves its topic's marker behind, and cannot be destroyed without one.
-	if err := replaceFile(s.fs, s.fs.PathJoin(from, markerFile), encodeMarker(name, inc)); err != nil {
+	if err := fsync.ReplaceFile(s.fs, s.fs.PathJoin(from, markerFile), encodeMarker(name, inc)); err != nil {
 		return kept, err
 	}
 	return kept, s.moveToQuarantine(from, stem, why)
@@ -361,7 +362,7 @@ func (s *logSet) syncBelow(dir string) error {
 		return err
 	}
 
-	return syncDir(s.fs, dir)
+	return fsync.Dir(s.fs, dir)
 }
 
 func (s *logSet) syncFile(path string) error {
@@ -432,7 +433,7 @@ func (s *logSet) destroy(skipHeld bool, selected func(base string, q quarantined
 
 	// This also covers deletions that an interrupted call did not sync.
 	if len(bases) > 0 {
-		err = syncDir(s.fs, root)
+		err = fsync.Dir(s.fs, root)
 	}
 	return all, err
 }
@@ -479,7 +480,7 @@ func (s *logSet) unlink(path string) (bytes int64, err error) {
 		return name == markerFile
 	})
 	if err == nil && marked {
-		err = syncDir(s.fs, path)
+		err = fsync.Dir(s.fs, path)
 	}
 	if err == nil && marked {
 		var n int64

@@ -7,10 +7,13 @@ import (
 	"strconv"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/stelelog/stele/internal/fsync"
+	"github.com/stelelog/stele/internal/sealed"
 )
 
 // A directory whose history contradicts a peer's is marked with <dir>/HALTED, a
-// sealed text (see sealedtext.go):
+// sealed text (see package sealed):
 //
 //	stele halted 1
 //	epoch <decimal>       recovery epoch; the mark is void in later epochs
@@ -61,15 +64,15 @@ func encodeHalted(epoch uint64, e *HistoryError) []byte {
 		conflict = 1
 	}
 
-	var fields []field
+	var fields []sealed.Field
 	for i, v := range [...]uint64{epoch, conflict, uint64(e.Group), uint64(e.Index), uint64(e.Peer)} {
-		fields = append(fields, field{haltedKeys[i], strconv.FormatUint(v, 10)})
+		fields = append(fields, sealed.Field{Key: haltedKeys[i], Value: strconv.FormatUint(v, 10)})
 	}
-	return encodeSealed(haltedKind, haltedVersion, fields)
+	return sealed.Encode(haltedKind, haltedVersion, fields)
 }
 
 func decodeHalted(text []byte) (epoch uint64, _ *HistoryError, err error) {
-	version, err := sealedVersion(haltedKind, text)
+	version, err := sealed.Version(haltedKind, text)
 	if err != nil {
 		return 0, nil, err
 	}
@@ -77,7 +80,7 @@ func decodeHalted(text []byte) (epoch uint64, _ *HistoryError, err error) {
 		return 0, nil, fmt.Errorf("version %d %w", version, errUnknown)
 	}
 
-	values, err := decodeSealed(text, haltedKeys[:]...)
+	values, err := sealed.Decode(text, haltedKeys[:]...)
 	if err != nil {
 		return 0, nil, err
 	}
@@ -97,7 +100,7 @@ func decodeHalted(text []byte) (epoch uint64, _ *HistoryError, err error) {
 func (s *Store) Halt(cause *HistoryError) error {
 	path := s.fs.PathJoin(s.Dir(), haltedFile)
 	text := encodeHalted(s.Identity().Epoch, cause)
-	if err := s.logs.retrier.Do(func() error { return replaceFile(s.fs, path, text) }); err != nil {
+	if err := s.logs.retrier.Do(func() error { return fsync.ReplaceFile(s.fs, path, text) }); err != nil {
 		return fmt.Errorf("storage: write %s: %w", path, err)
 	}
 	return nil
@@ -155,7 +158,7 @@ func (l *Log) Preserve(sum SegmentSum) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return to, syncDir(fsys, dir)
+	return to, fsync.Dir(fsys, dir)
 }
 
 // copyAtomically copies a file and syncs the content of the copy, not its name.

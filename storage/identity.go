@@ -8,6 +8,9 @@ import (
 	"fmt"
 	"io/fs"
 	"strconv"
+
+	"github.com/stelelog/stele/internal/fsync"
+	"github.com/stelelog/stele/internal/sealed"
 )
 
 // Identity identifies the node that owns a data directory. A new directory has only the nonce
@@ -70,28 +73,28 @@ const (
 //	plan <32 hexadecimal digits: the recovery's plan ID>
 //	fenced <decimal: the newer epoch seen, or 0>
 func encodeIdentity(id Identity) []byte {
-	fields := []field{
-		{"nonce", id.Nonce.String()},
-		{"name", strconv.Quote(id.Name)},
-		{"cluster", strconv.Quote(id.Cluster)},
-		{"cluster-id", id.ClusterID.String()},
-		{"epoch", strconv.FormatUint(id.Epoch, 10)},
-		{"node", strconv.FormatUint(uint64(id.Node), 10)},
-		{"genesis", hex.EncodeToString(id.Genesis)},
+	fields := []sealed.Field{
+		{Key: "nonce", Value: id.Nonce.String()},
+		{Key: "name", Value: strconv.Quote(id.Name)},
+		{Key: "cluster", Value: strconv.Quote(id.Cluster)},
+		{Key: "cluster-id", Value: id.ClusterID.String()},
+		{Key: "epoch", Value: strconv.FormatUint(id.Epoch, 10)},
+		{Key: "node", Value: strconv.FormatUint(uint64(id.Node), 10)},
+		{Key: "genesis", Value: hex.EncodeToString(id.Genesis)},
 	}
 	if id.Recovering == (Recovering{}) && id.Fenced == 0 {
-		return encodeSealed(identityKind, identityVersion, fields)
+		return sealed.Encode(identityKind, identityVersion, fields)
 	}
 
-	return encodeSealed(identityKind, recoveredVersion, append(fields,
-		field{"recovering", strconv.FormatUint(id.Recovering.Epoch, 10)},
-		field{"plan", hex.EncodeToString(id.Recovering.Plan[:])},
-		field{"fenced", strconv.FormatUint(id.Fenced, 10)}))
+	return sealed.Encode(identityKind, recoveredVersion, append(fields,
+		sealed.Field{Key: "recovering", Value: strconv.FormatUint(id.Recovering.Epoch, 10)},
+		sealed.Field{Key: "plan", Value: hex.EncodeToString(id.Recovering.Plan[:])},
+		sealed.Field{Key: "fenced", Value: strconv.FormatUint(id.Fenced, 10)}))
 }
 
 func decodeIdentity(text []byte) (Identity, error) {
 	var id Identity
-	version, err := sealedVersion(identityKind, text)
+	version, err := sealed.Version(identityKind, text)
 	if err != nil {
 		return id, err
 	}
@@ -100,7 +103,7 @@ func decodeIdentity(text []byte) (Identity, error) {
 	if version == recoveredVersion {
 		keys = append(keys, "recovering", "plan", "fenced")
 	}
-	v, err := decodeSealed(text, keys...)
+	v, err := sealed.Decode(text, keys...)
 	if err != nil {
 		return id, err
 	}
@@ -148,7 +151,7 @@ func readIdentity(fsys FS, dir string) (Identity, error) {
 		return Identity{}, err
 	}
 
-	version, err := sealedVersion(identityKind, text)
+	version, err := sealed.Version(identityKind, text)
 	if err != nil {
 		return Identity{}, &DamageError{Path: path, Reason: err.Error()}
 	}
@@ -171,7 +174,7 @@ func readIdentity(fsys FS, dir string) (Identity, error) {
 // newIdentity durably writes the identity of a new directory, with a random nonce.
 func newIdentity(fsys FS, dir, name, cluster string, random func() uint64) (Identity, error) {
 	id := Identity{Nonce: newNonce(random), Name: name, Cluster: cluster}
-	return id, replaceFile(fsys, fsys.PathJoin(dir, identityFile), encodeIdentity(id))
+	return id, fsync.ReplaceFile(fsys, fsys.PathJoin(dir, identityFile), encodeIdentity(id))
 }
 
 func newNonce(random func() uint64) (nonce Nonce) {
@@ -235,7 +238,7 @@ func (h *dataDir) writeLocked(id Identity) error {
 	if len(text) > maxSealedText {
 		return fmt.Errorf("storage: %s: size %d exceeds the limit of %d bytes", path, len(text), maxSealedText)
 	}
-	if err := replaceFile(h.fs, path, text); err != nil {
+	if err := fsync.ReplaceFile(h.fs, path, text); err != nil {
 		return fmt.Errorf("storage: write %s: %w", path, err)
 	}
 

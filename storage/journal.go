@@ -11,6 +11,7 @@ import (
 
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/directio"
+	"github.com/stelelog/stele/internal/fsync"
 	"github.com/stelelog/stele/internal/shortage"
 )
 
@@ -175,7 +176,7 @@ func (j *journal) begin(generation uint64, prev position, states []ReplicaState,
 	}
 	if isNew {
 		// A synced round would be lost with its file if the file's name were not durable.
-		if err := syncDir(j.fs, j.dir); err != nil {
+		if err := fsync.Dir(j.fs, j.dir); err != nil {
 			return errors.Join(err, f.Close())
 		}
 	}

@@ -6,6 +6,8 @@ import (
 	"slices"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/stelelog/stele/internal/fsync"
 )
 
 // MaxAux is the maximum size in bytes of a state snapshot passed to [Log.WriteAux].
@@ -94,7 +96,7 @@ func (l *Log) RewriteAux(i Index, data []byte) error {
 		err = l.commitAux(i)
 	}
 	if err == nil {
-		err = syncDir(l.logs.retrying(), l.dir)
+		err = fsync.Dir(l.logs.retrying(), l.dir)
 	}
 	if err != nil {
 		return l.fail(fmt.Errorf("storage: write state snapshot in %s: %w", l.dir, err))

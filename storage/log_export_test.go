@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/sealed"
 )
 
 // EncodeWaypoints makes an index file of one waypoint, with good checksums.
@@ -42,7 +43,7 @@ func EncodeMarker(name string, inc Incarnation) []byte { return encodeMarker(nam
 
 func DecodeMarker(b []byte) (string, Incarnation, error) { return decodeMarker(b) }
 
-func EncodeFormat() []byte { return encodeSealed(formatKind, formatVersion, nil) }
+func EncodeFormat() []byte { return sealed.Encode(formatKind, formatVersion, nil) }
 
 func EncodeReason(from string, why Reason) []byte { return encodeReason(from, why) }
 

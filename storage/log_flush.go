@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/stelelog/stele/internal/fsync"
 )
 
 // Appended frames reach their file in one of three ways. The journal has them
@@ -194,7 +196,7 @@ func (l *Log) syncAll(segments []*segment, names bool, aux []Index) error {
 	if !names && len(aux) == 0 {
 		return nil
 	}
-	if err := syncDir(l.logs.retrying(), l.dir); err != nil {
+	if err := fsync.Dir(l.logs.retrying(), l.dir); err != nil {
 		return err
 	}
 

@@ -6,6 +6,8 @@ import (
 	"strings"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/stelelog/stele/internal/fsync"
 )
 
 // truncateTo truncates the log at pos: it removes later segments and snapshots and shortens the last
@@ -87,7 +89,7 @@ func (l *Log) padActive(pos LogPosition) error {
 	}
 	err = errors.Join(err, f.Close())
 	if err == nil {
-		err = syncDir(l.logs.fs, l.dir)
+		err = fsync.Dir(l.logs.fs, l.dir)
 	}
 	if err != nil {
 		return fmt.Errorf("storage: open log: %w", err)

@@ -12,6 +12,8 @@ import (
 	"sort"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/stelelog/stele/internal/fsync"
 )
 
 // A Verifier checks every frame of a log and repairs corrupt ones with frames from another
@@ -398,7 +400,7 @@ func (s *segment) rewrite(fsys FS, frames []byte, pos int64, sealed bool, size i
 	}
 	err = errors.Join(err, f.Close())
 	if err == nil && size < 0 {
-		err = syncDir(fsys, s.log.dir)
+		err = fsync.Dir(fsys, s.log.dir)
 	}
 	return err
 }

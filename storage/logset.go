@@ -10,6 +10,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/stelelog/stele/internal/fsync"
 	"github.com/stelelog/stele/internal/shortage"
 )
 
@@ -252,7 +253,7 @@ func (s *logSet) syncNames(fsys FS, dir string) error {
 			continue
 		}
 
-		if err := syncDir(fsys, s.fs.PathDir(dir)); err != nil {
+		if err := fsync.Dir(fsys, s.fs.PathDir(dir)); err != nil {
 			return err
 		}
 

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/stelelog/stele/internal/fsync"
 )
 
 // Directories that must not be served are moved to quarantine, where only destroy.go deletes
@@ -84,7 +86,7 @@ func (s *logSet) moveToQuarantine(from, base string, reason Reason) error {
 
 	// Write the reason before the rename, so that no directory arrives in quarantine without one.
 	text := encodeReason(base, reason)
-	if err := replaceFile(s.fs, s.fs.PathJoin(from, reasonFile), text); err != nil {
+	if err := fsync.ReplaceFile(s.fs, s.fs.PathJoin(from, reasonFile), text); err != nil {
 		return err
 	}
 	if err := s.fs.Rename(from, s.fs.PathJoin(to, stem+"~"+strconv.FormatUint(number, 10))); err != nil {
@@ -93,10 +95,10 @@ func (s *logSet) moveToQuarantine(from, base string, reason Reason) error {
 	s.forgetNames(from)
 
 	// Sync the new name first, so that a crash cannot lose both.
-	if err := syncDir(s.fs, to); err != nil {
+	if err := fsync.Dir(s.fs, to); err != nil {
 		return err
 	}
-	return syncDir(s.fs, s.fs.PathDir(from))
+	return fsync.Dir(s.fs, s.fs.PathDir(from))
 }
 
 // quarantinedAs returns the names of the directories that were moved to quarantine as stem.
@@ -118,7 +120,7 @@ func (s *logSet) replaceReason(stem string, reason Reason) error {
 
 	bases, err := s.quarantinedAs(stem)
 	for _, base := range bases {
-		if err := replaceFile(s.fs, s.fs.PathJoin(s.root, quarantineDir, base, reasonFile), encodeReason(stem, reason)); err != nil {
+		if err := fsync.ReplaceFile(s.fs, s.fs.PathJoin(s.root, quarantineDir, base, reasonFile), encodeReason(stem, reason)); err != nil {
 			return err
 		}
 	}

@@ -4,10 +4,12 @@ import (
 	"fmt"
 	"strconv"
 	"time"
+
+	"github.com/stelelog/stele/internal/sealed"
 )
 
 // The REASON file records why a directory was quarantined. It is a sealed text (see
-// sealedtext.go):
+// package sealed):
 //
 //	stele quarantine 2
 //	from "<name in topics/>"       for a replica, with '.' in place of '/'
@@ -89,16 +91,16 @@ func encodeReason(from string, r Reason) []byte {
 	if !r.At.IsZero() {
 		at = r.At.UnixMilli()
 	}
-	return encodeSealed(reasonName, reasonVersion, []field{
-		{"from", strconv.Quote(from)},
-		{"kind", string(r.Kind)},
-		{"time", strconv.FormatInt(at, 10)},
-		{"reason", strconv.Quote(r.Text)},
+	return sealed.Encode(reasonName, reasonVersion, []sealed.Field{
+		{Key: "from", Value: strconv.Quote(from)},
+		{Key: "kind", Value: string(r.Kind)},
+		{Key: "time", Value: strconv.FormatInt(at, 10)},
+		{Key: "reason", Value: strconv.Quote(r.Text)},
 	})
 }
 
 func decodeReason(text []byte) (from string, r Reason, err error) {
-	version, err := sealedVersion(reasonName, text)
+	version, err := sealed.Version(reasonName, text)
 	if err != nil {
 		return "", r, err
 	}
@@ -106,11 +108,11 @@ func decodeReason(text []byte) (from string, r Reason, err error) {
 	var v []string
 	switch version {
 	case 1:
-		if v, err = decodeSealed(text, "from", "reason"); err == nil {
+		if v, err = sealed.Decode(text, "from", "reason"); err == nil {
 			v = []string{v[0], string(ReasonOther), "0", v[1]}
 		}
 	case reasonVersion:
-		v, err = decodeSealed(text, "from", "kind", "time", "reason")
+		v, err = sealed.Decode(text, "from", "kind", "time", "reason")
 	default:
 		err = fmt.Errorf("format version %d, this release supports 1 to %d", version, reasonVersion)
 	}
@@ -119,19 +121,19 @@ func decodeReason(text []byte) (from string, r Reason, err error) {
 	}
 
 	if from, err = strconv.Unquote(v[0]); err != nil {
-		return "", r, fmt.Errorf("%w: from %q", errSealed, v[0])
+		return "", r, fmt.Errorf("%w: from %q", sealed.ErrMalformed, v[0])
 	}
 	if r.Text, err = strconv.Unquote(v[3]); err != nil {
-		return "", Reason{}, fmt.Errorf("%w: reason %q", errSealed, v[3])
+		return "", Reason{}, fmt.Errorf("%w: reason %q", sealed.ErrMalformed, v[3])
 	}
 	r.Kind = ReasonKind(v[1])
 	if err = r.Kind.validate(); err != nil {
-		return "", Reason{}, fmt.Errorf("%w: %w", errSealed, err)
+		return "", Reason{}, fmt.Errorf("%w: %w", sealed.ErrMalformed, err)
 	}
 
 	at, err := strconv.ParseInt(v[2], 10, 64)
 	if err != nil || strconv.FormatInt(at, 10) != v[2] {
-		return "", Reason{}, fmt.Errorf("%w: time %q", errSealed, v[2])
+		return "", Reason{}, fmt.Errorf("%w: time %q", sealed.ErrMalformed, v[2])
 	}
 	if at != 0 {
 		r.At = time.UnixMilli(at).UTC()

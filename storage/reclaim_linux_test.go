@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele/internal/fsync"
 )
 
 const largeFile = 3 * reclaimStep
@@ -125,7 +127,7 @@ func BenchmarkDeletion(b *testing.B) {
 			var stalls, longest float64
 			for b.Loop() {
 				for i := range 24 {
-					require.NoError(b, replaceFile(fs, filepath.Join(dir, fmt.Sprint(i)), segment))
+					require.NoError(b, fsync.ReplaceFile(fs, filepath.Join(dir, fmt.Sprint(i)), segment))
 				}
 				time.Sleep(4 * time.Second) // for the disk to settle
 				var deleting sync.WaitGroup

@@ -7,6 +7,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/fsync"
 )
 
 // # Crash recovery
@@ -207,7 +209,7 @@ func (j *journal) makeDurable(r *recovered) error {
 	}
 
 	// The process that created the newest file may have crashed before this sync.
-	if err := syncDir(j.fs, j.dir); err != nil {
+	if err := fsync.Dir(j.fs, j.dir); err != nil {
 		return fmt.Errorf("storage: sync %s: %w", j.dir, err)
 	}
 
@@ -325,21 +327,21 @@ func (j *journal) create(home string) error {
 	t := &tableCopy{generation: 1, salt: j.rand(), key: j.rand()}
 	b := emptyRound(nil)
 	putRoundHeader(b, t.key, roundHeader{generation: t.generation, salt: t.salt})
-	if err := writeSynced(j.fs, j.fs.PathJoin(temp, journalName(1)), padPage(b)); err != nil {
+	if err := fsync.WriteFile(j.fs, j.fs.PathJoin(temp, journalName(1)), padPage(b)); err != nil {
 		return err
 	}
 	for slot := range j.mu.copies {
-		if err := writeSynced(j.fs, j.fs.PathJoin(temp, tableName(slot)), encodeTable(nil, t)); err != nil {
+		if err := fsync.WriteFile(j.fs, j.fs.PathJoin(temp, tableName(slot)), encodeTable(nil, t)); err != nil {
 			return err
 		}
 	}
 
 	// The journal gets its name only once its files are durable, so a crash leaves all of it or none.
-	if err := syncDir(j.fs, temp); err != nil {
+	if err := fsync.Dir(j.fs, temp); err != nil {
 		return err
 	}
 	if err := j.fs.Rename(temp, j.dir); err != nil {
 		return err
 	}
-	return syncDir(j.fs, home)
+	return fsync.Dir(j.fs, home)
 }

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strconv"
 	"time"
+
+	"github.com/stelelog/stele/internal/fsync"
 )
 
 // The directory of a removed member can join its cluster again as a new member. It keeps its
@@ -57,7 +59,7 @@ func (s *Store) QuarantineMetadata(at time.Time) error {
 		// The sync covers a move that an earlier process made and did not sync.
 		err := s.logs.retrier.Do(func() error { return s.quarantineAs(metadataDir, metadataStem(st.Replica), why) })
 		if err == nil {
-			err = syncDir(s.FS(), s.Dir())
+			err = fsync.Dir(s.FS(), s.Dir())
 		}
 		if err == nil {
 			err = s.WriteRound([]Frame{{Kind: FrameSetAside, Group: st.Group, Replica: st.Replica}})

@@ -13,6 +13,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/fsync"
 	"github.com/stelelog/stele/internal/shortage"
 )
 
@@ -325,7 +326,7 @@ func (r *reserve) addLocked() error {
 
 	r.mu.sizes[piece] = r.piece
 	r.noteBallastLocked()
-	return errors.Join(syncDir(r.fs, dir), syncDir(r.fs, r.root))
+	return errors.Join(fsync.Dir(r.fs, dir), fsync.Dir(r.fs, r.root))
 }
 
 // fill allocates the space of one reserve file, by preallocation or else by writing

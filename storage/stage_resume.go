@@ -11,6 +11,8 @@ import (
 	"strings"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/stelelog/stele/internal/fsync"
 )
 
 // A staged log can outlast a restart without any record of it. Its reset ID follows from the replica's
@@ -203,7 +205,7 @@ func (g *StagedLog) adopt(names []string, pos LogPosition) error {
 			return err
 		}
 	}
-	if err := syncDir(fs, l.dir); err != nil {
+	if err := fsync.Dir(fs, l.dir); err != nil {
 		return err
 	}
 	return l.logs.nameDurable(l.dir)

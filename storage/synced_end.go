@@ -7,6 +7,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/fsync"
 )
 
 // # Synced end: <dir>/SYNCED
@@ -127,7 +129,7 @@ func (j *journal) openSyncedEnd() error {
 	f, err := j.fs.OpenReadWrite(path, vfs.WriteCategoryUnspecified)
 	if err == nil {
 		w.synced.file = f
-		err = errors.Join(w.synced.sync(j.key, w.at), syncDir(j.fs, j.fs.PathDir(path)))
+		err = errors.Join(w.synced.sync(j.key, w.at), fsync.Dir(j.fs, j.fs.PathDir(path)))
 	}
 	if err != nil {
 		return fmt.Errorf("storage: write %s: %w", path, err)

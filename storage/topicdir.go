@@ -8,6 +8,8 @@ import (
 	"strings"
 
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/fsync"
+	"github.com/stelelog/stele/internal/sealed"
 )
 
 // A topic directory has the topic's name and incarnation both in its own name and in a marker
@@ -137,11 +139,14 @@ func topicOf(rel string) (topic, base string, ok bool) {
 //	incarnation <32 hexadecimal digits>
 //	crc32c <8 hexadecimal digits>
 func encodeMarker(name string, inc Incarnation) []byte {
-	return encodeSealed(markerKind, markerVersion, []field{{"name", name}, {"incarnation", inc.String()}})
+	return sealed.Encode(markerKind, markerVersion, []sealed.Field{
+		{Key: "name", Value: name},
+		{Key: "incarnation", Value: inc.String()},
+	})
 }
 
 func decodeMarker(text []byte) (name string, inc Incarnation, err error) {
-	version, err := sealedVersion(markerKind, text)
+	version, err := sealed.Version(markerKind, text)
 	if err == nil && version != markerVersion {
 		err = fmt.Errorf("format version %d, this release supports %d", version, markerVersion)
 	}
@@ -149,7 +154,7 @@ func decodeMarker(text []byte) (name string, inc Incarnation, err error) {
 		return "", inc, err
 	}
 
-	v, err := decodeSealed(text, "name", "incarnation")
+	v, err := sealed.Decode(text, "name", "incarnation")
 	if err != nil {
 		return "", inc, err
 	}
@@ -182,7 +187,7 @@ func (s *logSet) checkMarker(rel string) error {
 	}
 
 	haveName, haveInc, err := decodeMarker(text)
-	if version, e := sealedVersion(markerKind, text); e == nil && version > markerVersion && checksumMatches(text) {
+	if version, e := sealed.Version(markerKind, text); e == nil && version > markerVersion && sealed.ChecksumMatches(text) {
 		return &MarkerError{Dir: topic, Reason: "its marker was written by a newer release", Err: err}
 	}
 	if err != nil {
@@ -235,10 +240,10 @@ func (s *logSet) makeTopicDir(path, temp string, marker []byte) error {
 	if err := s.fs.MkdirAll(temp, 0o755); err != nil {
 		return err
 	}
-	if err := writeSynced(s.fs, s.fs.PathJoin(temp, markerFile), marker); err != nil {
+	if err := fsync.WriteFile(s.fs, s.fs.PathJoin(temp, markerFile), marker); err != nil {
 		return err
 	}
-	if err := syncDir(s.fs, temp); err != nil {
+	if err := fsync.Dir(s.fs, temp); err != nil {
 		return err
 	}
 	return s.fs.Rename(temp, path)
