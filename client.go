@@ -15,7 +15,9 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/node/diskwatch"
 	"github.com/stelelog/stele/internal/node/peers"
+	"github.com/stelelog/stele/internal/node/startup"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -207,24 +209,24 @@ func Connect(ctx context.Context, config ClientConfig) (*Node, error) {
 		guard:   guard,
 		clock:   clock.System(),
 		log:     cfg.Logger,
-		disk:    newDiskWatch(),
+		disk:    diskwatch.New(),
 		closed:  make(chan struct{}),
 		process: newProcessID(),
 		client:  &storage.Identity{Node: peers.NewClientID()},
 	}
 	n.ctx, n.cancel = context.WithCancel(context.WithoutCancel(ctx))
-	n.events = newEventLoop(n)
 	n.problems = problem.NewList(cfg.Name)
+	n.events = n.newEventLoop()
 	n.credentials = n.observeCredentials()
 	n.net = n.newNetwork()
 
 	if err := n.connect(ctx); err != nil {
 		n.cancel()
-		return nil, withStartupOutcome(err)
+		return nil, startup.WithOutcome(err)
 	}
 
 	n.running.Go(func() { n.credentials.Run(n.ctx, n.problems) })
-	n.events.start()
+	n.startEvents()
 	return n, nil
 }
 
@@ -282,7 +284,7 @@ func (n *Node) connect(ctx context.Context) (err error) {
 
 	n.openServices(p)
 	n.progress.SetBaseline(p.meta.Topics())
-	n.events.setBaseline(p.meta.Topics(), n.members(p))
+	n.events.SetBaseline(p.meta.Topics(), n.eventMembers(p))
 	n.parts.Store(p)
 	if n.unregisterMetrics, err = n.registerMetrics(); err != nil {
 		return err
@@ -344,22 +346,6 @@ func (e *clientFencedError) Error() string {
 }
 
 func (e *clientFencedError) Unwrap() error { return &e.cause }
-
-// ids returns the IDs of the node and its cluster.
-func (n *Node) ids() storage.Identity {
-	if n.client != nil {
-		return *n.client
-	}
-	return n.store.Identity()
-}
-
-// requireMember returns a *MemberOnlyError if n is a client.
-func (n *Node) requireMember(call string) error {
-	if n.client != nil {
-		return &MemberOnlyError{call}
-	}
-	return nil
-}
 
 // clientReadiness reports whether a client is in contact with a member that knows the
 // metadata leader.

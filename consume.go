@@ -3,10 +3,61 @@ package stele
 import (
 	"cmp"
 	"context"
+	"time"
 
+	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/group"
 	"github.com/stelelog/stele/topic/scan"
 )
+
+// Types for reading a partition. Package [topic] has their full documentation.
+type (
+	// Reader reads one partition; see [Node.NewReader]. Records(ctx) iterates over [ReadRecord]
+	// values and waits for new ones, and Fetch returns a [View]. Only Close and HighWatermark
+	// may be called concurrently with other methods.
+	//
+	// Methods: [topic.Reader.AppendTime], [topic.Reader.Close], [topic.Reader.Fetch],
+	// [topic.Reader.HighWatermark], [topic.Reader.Offset], [topic.Reader.Records].
+	Reader = topic.Reader
+	// View iterates over the records returned by Reader.Fetch without copying them.
+	// It is valid until the reader's next Fetch or Records call.
+	//
+	// Methods: [topic.View.AppendTime], [topic.View.Bytes], [topic.View.End], [topic.View.Err],
+	// [topic.View.Next], [topic.View.Offset], [topic.View.Record].
+	View = topic.View
+	// Start is the position at which reading begins: [FromStart] (the zero value), [FromEnd],
+	// [FromOffset] or [FromTime].
+	Start = topic.Start
+)
+
+// FromStart starts at the oldest retained record.
+func FromStart() Start { return topic.FromStart() }
+
+// FromOffset starts at offset o.
+func FromOffset(o Offset) Start { return topic.FromOffset(o) }
+
+// FromTime starts at the first record appended at or after t, or at the end if there is none.
+// It compares append times, not Record.Timestamp. The partition's leader assigns them in
+// milliseconds and they never decrease, so all nodes find the same record.
+func FromTime(t time.Time) Start { return topic.FromTime(t) }
+
+// FromEnd starts after the last record acknowledged before the reader is opened.
+func FromEnd() Start { return topic.FromEnd() }
+
+// ErrMissedDelete ends a reader of a compacted topic that has fallen more than
+// TopicConfig.TombstoneAge behind and may have missed a tombstone. Discard what
+// was read and read again from the start. The outcome is Refused.
+var ErrMissedDelete = topic.ErrMissedDelete
+
+// NewReader returns a reader of one partition, which may be stored on any node. The reader must
+// be closed. ctx bounds only the call.
+func (n *Node) NewReader(ctx context.Context, tp TopicPartition, start Start) (*Reader, error) {
+	p, err := n.serving(ctx, "Node.NewReader")
+	if err != nil {
+		return nil, err
+	}
+	return p.topics.NewReader(ctx, tp, start)
+}
 
 // Types for reading whole topics. Package [scan] documents their fields and methods.
 type (

@@ -6,10 +6,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
-	"time"
 
-	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/node/departure"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
@@ -143,7 +141,8 @@ func (n *Node) PlanDecommission(ctx context.Context, name string, opts Decommiss
 	return p.planDecommission(m, opts.Force || m.Liveness.Departure.Forced(), true)
 }
 
-// planDecommission combines the plan for the metadata group with the moves of m's replicas. See planDrain for fresh.
+// planDecommission combines the plan for the metadata group with the moves of m's replicas.
+// Unless fresh is set, the moves may be stale.
 func (p *parts) planDecommission(m metastore.Member, force, fresh bool) (DecommissionPlan, error) {
 	seats, err := p.steward.Plan(m.Node, force)
 	if err != nil {
@@ -151,11 +150,11 @@ func (p *parts) planDecommission(m metastore.Member, force, fresh bool) (Decommi
 	}
 	plan := DecommissionPlan{Name: m.Name, Node: m.Node, Steps: seats.Steps, Blocked: seats.Blocked}
 
-	replicas := p.planDrain(m.Node, fresh)
+	replicas := p.drains.Plan(p.meta, m.Node, fresh)
 	for _, move := range replicas.Moves {
 		plan.Moves = append(plan.Moves, ReplicaMove{TopicPartition{Topic: move.Topic, Partition: move.Partition}, move.To})
 	}
-	if b, ok := moveBlock(replicas); ok {
+	if b, ok := replicas.Block(); ok {
 		plan.Blocked = append([]Block{b}, plan.Blocked...)
 	}
 	return plan, nil
@@ -163,128 +162,7 @@ func (p *parts) planDecommission(m metastore.Member, force, fresh bool) (Decommi
 
 // moveBlock reports what blocks the replica moves of a draining node, if anything.
 func (p *parts) moveBlock(node NodeID) (Block, bool) {
-	return moveBlock(p.planDrain(node, false))
-}
-
-// drainCache caches the move plans of draining nodes until the metadata changes. The leader needs a
-// plan every second, and computing one for 100,000 partitions takes much of that.
-type drainCache struct {
-	mu struct {
-		sync.Mutex
-		plans map[NodeID]drainPlan // at most maxPlans
-	}
-}
-
-type drainPlan struct {
-	topic.Plan
-	noMajority []TopicPartition // the node's partitions without a live majority
-	changes    uint64           // the metadata's change counter
-	made       time.Time
-	took       time.Duration
-}
-
-const maxPlans = 32
-
-// planShare limits the time spent on planning: a stale plan is recomputed only once its age is
-// planShare times its computation time.
-const planShare = 20
-
-// planDrain returns the plan for moving replicas off a node. The caller must not modify it. Unless
-// fresh is set, the plan may be stale, so that planning uses at most 1/planShare of the time.
-func (p *parts) planDrain(node NodeID, fresh bool) drainPlan {
-	changes, _ := p.meta.Watch() // read first, so that the plan is at least this recent
-	d := &p.drainCache.mu
-	d.Lock()
-	defer d.Unlock()
-
-	now := clock.System().Now()
-	if last, ok := d.plans[node]; ok {
-		current := last.changes == changes
-		recentEnough := !fresh && now.Sub(last.made) < planShare*last.took
-		if current || recentEnough {
-			return last
-		}
-	}
-
-	if len(d.plans) >= maxPlans || d.plans == nil {
-		d.plans = map[NodeID]drainPlan{}
-	}
-
-	members := p.meta.Members()
-	topics := p.meta.Topics()
-	plan := drainPlan{
-		Plan:       topic.PlannedDrain(members, topics, node),
-		noMajority: withoutMajority(members, topics, node),
-		changes:    changes,
-	}
-	plan.made = clock.System().Now()
-	plan.took = plan.made.Sub(now)
-	d.plans[node] = plan
-	return plan
-}
-
-// withoutMajority returns the partitions on node that cannot be moved because they have no majority of
-// live replicas.
-func withoutMajority(members []metastore.Member, topics []metastore.Topic, node NodeID) (partitions []TopicPartition) {
-	alive := map[NodeID]bool{}
-	for i := range members {
-		alive[members[i].Node] = !members[i].Liveness.Down()
-	}
-
-	for _, t := range topics {
-		for i, part := range t.Partitions {
-			here := false
-			live := 0
-			for _, a := range part.Replicas {
-				here = here || a.Node == node
-				if alive[a.Node] {
-					live++
-				}
-			}
-			if here && live <= len(part.Replicas)/2 {
-				partitions = append(partitions, TopicPartition{Topic: t.Name, Partition: uint32(i)})
-			}
-		}
-	}
-	return partitions
-}
-
-// moveBlock returns a Block if replicas in plan cannot be moved or have no target.
-func moveBlock(plan drainPlan) (Block, bool) {
-	if len(plan.noMajority) > 0 {
-		return Block{
-			Code: BlockMajority,
-			Reason: fmt.Sprintf(
-				"%d partitions cannot be moved because they have no majority of live replicas (%s): "+
-					"restart their nodes, or see PlanRecovery if those are permanently lost",
-				len(plan.noMajority), formatPartitions(plan.noMajority)),
-		}, true
-	}
-
-	var replicas []TopicPartition
-	for _, r := range plan.Blocked {
-		replicas = append(replicas, r.TopicPartition)
-	}
-	return Block{
-		Code: BlockReplicas,
-		Reason: fmt.Sprintf(
-			"%d partition replicas have nowhere to go, because every other available node already has a replica of the partition (%s): add a node",
-			len(replicas), formatPartitions(replicas)),
-	}, len(replicas) > 0
-}
-
-// formatPartitions formats the first three partitions.
-func formatPartitions(partitions []TopicPartition) string {
-	const named = 3
-	var names []string
-	for i, at := range partitions {
-		if i == named {
-			names = append(names, "...")
-			break
-		}
-		names = append(names, at.String())
-	}
-	return strings.Join(names, ", ")
+	return p.drains.Plan(p.meta, node, false).Block()
 }
 
 // Decommission starts to remove the named node, which may be this one, from the cluster. Its
@@ -314,63 +192,21 @@ func (n *Node) Decommission(ctx context.Context, name string, opts DecommissionO
 		return nil, err
 	}
 
-	for {
-		err := p.beginDecommission(ctx, m, opts)
-		if err == nil {
-			return &Decommission{node: n, parts: p, member: m}, nil
-		}
-		if !errors.Is(err, metastore.ErrStale) {
-			return nil, err
-		}
-
-		// The members have changed since the plan, as by another decommission.
-		if err := p.meta.Barrier(ctx); err != nil {
-			return nil, err
-		}
-	}
-}
-
-// beginDecommission plans m's decommission on the local metadata, and proposes it.
-func (p *parts) beginDecommission(ctx context.Context, m metastore.Member, opts DecommissionOptions) error {
-	seen := p.meta.Members() // read first, so that the plan is at least this recent
-	i := slices.IndexFunc(seen, func(o metastore.Member) bool { return o.Node == m.Node })
-	if i < 0 {
-		return nil // another call has removed it meanwhile
-	}
-	m = seen[i]
-
-	have := m.Liveness.Departure
-	to := Drains
-	if opts.Force {
-		to = DrainsForced
-	}
-
-	if have == Stays && !opts.WhenPossible {
-		plan, err := p.planDecommission(m, opts.Force, true)
-		if err != nil {
+	err = departure.Begin(ctx, p.meta, m, departure.Request{
+		Force:        opts.Force,
+		WhenPossible: opts.WhenPossible,
+		Check: func(m metastore.Member) error {
+			plan, err := p.planDecommission(m, opts.Force, true)
+			if err == nil && len(plan.Blocked) > 0 {
+				return &BlockedError{m.Name, plan.Blocked}
+			}
 			return err
-		}
-		if len(plan.Blocked) > 0 {
-			return &BlockedError{m.Name, plan.Blocked}
-		}
-		if p.meta.ClusterVersion() >= since.CheckedDepartures {
-			m.Liveness.Departure = to
-			return p.meta.ChangeMember(ctx, seen, m)
-		}
+		},
+	})
+	if err != nil {
+		return nil, err
 	}
-
-	// A repeated call can force a running decommission, but never takes the force back. It takes an
-	// automatic one over, which the node would otherwise cancel at its next start.
-	requested := have == to || have.Forced() || (have == Leaves && !opts.Force)
-	if requested && !m.Liveness.Automatic {
-		return nil
-	}
-
-	err := p.meta.SetDeparture(ctx, m.Node, m.Nonce, to)
-	if errors.Is(err, metastore.ErrMemberLeaving) {
-		return nil
-	}
-	return err
+	return &Decommission{node: n, parts: p, member: m}, nil
 }
 
 // Decommissions returns the progress of all running decommissions, from this node's metadata,
@@ -518,4 +354,16 @@ func (o *Decommission) Cancel(ctx context.Context) error {
 		return err
 	}
 	return o.parts.meta.SetDeparture(ctx, o.member.Node, o.member.Nonce, Stays)
+}
+
+// backlog returns a function that reports whether this node is draining, and the bytes of
+// accepted records that it has not yet acknowledged or delivered.
+func (p *parts) backlog(self NodeID) func() (draining bool, count uint64) {
+	return func() (bool, uint64) {
+		draining, bytes := p.gate.Backlog(p.meta, p.topics, self)
+		if draining && bytes != departure.StillAccepting {
+			bytes += p.ingress.Drain()
+		}
+		return draining, bytes
+	}
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/record"
 )
 
 // Outcome classifies an error by whether the operation took effect; see [OutcomeOf].
@@ -98,25 +99,25 @@ type (
 	TopicRetiredError = metastore.TopicRetiredError
 	// TooLargeError reports that a record has Size bytes where Max are allowed. Record is its
 	// index in the call, or -1 for all records together. The outcome is Refused.
-	TooLargeError = topic.TooLargeError
+	TooLargeError = record.TooLargeError
 	// ValidationError reports that Config.Validate returned Err for the record at index Record.
 	// Nothing was written. The outcome is Refused.
-	ValidationError = topic.ValidationError
+	ValidationError = record.ValidationError
 	// OutOfRangeError reports that Offset is outside a partition's range from Start to End,
 	// usually because retention deleted it. The outcome is Refused.
-	OutOfRangeError = topic.OutOfRangeError
+	OutOfRangeError = record.OutOfRangeError
 	// FencedError reports that a newer producer with the same name has replaced this one. The
 	// outcome is Refused.
-	FencedError = topic.FencedError
+	FencedError = record.FencedError
 	// NoPartitionError reports that Topic has no such Partition. Partitions is the number that
 	// it has. The outcome is Refused.
-	NoPartitionError = topic.NoPartitionError
+	NoPartitionError = record.NoPartitionError
 	// NoLeaderError reports that no leader of a Topic and Partition accepted the records in
 	// time. The outcome is Retry.
-	NoLeaderError = topic.NoLeaderError
+	NoLeaderError = record.NoLeaderError
 	// PartialError reports that only some records of a call were appended. Failed counts the
 	// others, whose positions have the offset [NoOffset], and Err is the cause.
-	PartialError = topic.PartialError
+	PartialError = record.PartialError
 )
 
 // ErrTopicExists reports that a topic with the name exists, ignoring case. The outcome is
@@ -174,3 +175,20 @@ func (e *NoMemberError) Error() string {
 
 // Unwrap makes the error match ErrRefused.
 func (e *NoMemberError) Unwrap() error { return ErrRefused }
+
+// ClusterVersionError reports that a feature Needs a higher cluster version than the cluster
+// Has. Behind names the members that do not support it. The outcome is Retry: the version rises
+// once those members are upgraded or raise Config.MaxVersion. Calls wait for that before they
+// return this error; see [Open].
+type ClusterVersionError = metastore.ClusterVersionError
+
+// DiskFullError rejects records and new topics because the leader's disk has only Left bytes
+// available, less than its Reserve. The outcome is Retry.
+//
+// A write returns it after Config.CallTimeout or at its deadline, if leadership could not move. The
+// outcome is Unknown instead if an attempt had no response by then.
+type DiskFullError = raftlog.DiskFullError
+
+// ErrDiskStalled reports that the leader's disk is not responding. The outcome is Retry, or
+// Unknown for records that were already in its log.
+var ErrDiskStalled = raftlog.ErrDiskStalled

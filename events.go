@@ -3,6 +3,7 @@ package stele
 import (
 	"fmt"
 
+	"github.com/stelelog/stele/internal/node/eventloop"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
@@ -249,3 +250,94 @@ type ReplicaFailure struct {
 
 // String returns the partition and the error.
 func (f ReplicaFailure) String() string { return fmt.Sprintf("%v: %v", f.TopicPartition, f.Err) }
+
+// none reports whether no callback is set.
+func (e *Events) none() bool {
+	return e.ReadinessChanged == nil &&
+		e.LeaderChanged == nil &&
+		e.ReplicaFailed == nil &&
+		e.MemberChanged == nil &&
+		e.MembershipNoticed == nil &&
+		e.MoveChanged == nil &&
+		e.DamageChanged == nil &&
+		e.Reclaimed == nil &&
+		e.Quarantined == nil &&
+		e.ReclaimRefused == nil &&
+		e.Restored == nil &&
+		e.NodeFailed == nil &&
+		e.TopicCreated == nil &&
+		e.TopicDeleted == nil &&
+		e.TopicRetired == nil &&
+		e.TopicUndeleted == nil &&
+		e.PeerFenced == nil &&
+		e.MetadataSplit == nil
+}
+
+// callbacks returns those that the event loop calls by itself, with this package's types as arguments.
+func (e *Events) callbacks() eventloop.Callbacks {
+	on := eventloop.Callbacks{
+		NodeFailed:     e.NodeFailed,
+		TopicCreated:   e.TopicCreated,
+		TopicDeleted:   e.TopicDeleted,
+		TopicRetired:   e.TopicRetired,
+		TopicUndeleted: e.TopicUndeleted,
+	}
+
+	// A nil callback stays nil, which spares the loop the work for it.
+	if f := e.ReadinessChanged; f != nil {
+		public := func(r eventloop.Readiness) Readiness { return Readiness{ReadinessCode(r.Code), r.Reason} }
+		on.ReadinessChanged = func(c eventloop.Change[eventloop.Readiness]) { f(ReadinessChange{public(c.From), public(c.To)}) }
+	}
+	if f := e.LeaderChanged; f != nil {
+		on.LeaderChanged = func(c eventloop.LeaderChange) { f(LeaderChange(c)) }
+	}
+	if f := e.ReplicaFailed; f != nil {
+		on.ReplicaFailed = func(c eventloop.ReplicaFailure) { f(ReplicaFailure(c)) }
+	}
+	if f := e.MemberChanged; f != nil {
+		on.MemberChanged = func(c eventloop.Change[eventloop.Member]) { f(MemberChange{Member(c.From), Member(c.To)}) }
+	}
+	return on
+}
+
+func (n *Node) newEventLoop() *eventloop.Loop {
+	return eventloop.New(n.ctx, eventloop.Config{
+		On:       n.cfg.Events.callbacks(),
+		Problems: n.problems,
+		Logger:   n.log,
+		Failure:  n.failure,
+		Unlisted: unlisted,
+
+		Readiness: func() (eventloop.Readiness, [3]<-chan struct{}) {
+			r, on := n.readiness()
+			current := eventloop.Readiness{Code: string(r.Code), Reason: r.Reason, Closed: r.Code == Closed}
+			return current, [3]<-chan struct{}{on.own, on.leader, on.caughtUp}
+		},
+		Cluster: func() *eventloop.Cluster {
+			p := n.parts.Load()
+			if p == nil {
+				return nil
+			}
+			return &eventloop.Cluster{
+				Meta:    p.meta,
+				Topics:  p.topics,
+				Members: func() []eventloop.Member { return n.eventMembers(p) },
+				Hosting: func() bool { return p.host != nil && p.failure() == nil },
+			}
+		},
+	})
+}
+
+func (n *Node) eventMembers(p *parts) (members []eventloop.Member) {
+	for _, m := range n.members(p) {
+		members = append(members, eventloop.Member(m))
+	}
+	return members
+}
+
+// startEvents starts the event loop if any callback is set.
+func (n *Node) startEvents() {
+	if !n.cfg.Events.none() {
+		n.events.Start()
+	}
+}

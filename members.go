@@ -7,7 +7,7 @@ import (
 
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
-	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
 )
 
 // Member describes a node of the cluster. The embedded struct has its Node ID, Name, Addr, Zone
@@ -181,7 +181,7 @@ func (n *Node) Promote(ctx context.Context, name string) error {
 
 // ReplicaID identifies a replica in a raft group. IDs are never reused, so a node that rejoins
 // a group gets a new one.
-type ReplicaID = raftlog.ReplicaID
+type ReplicaID = storage.ReplicaID
 
 // ForgetError reports the Reason why [Node.Forget] cannot remove a Replica. The outcome is
 // Refused.
@@ -229,9 +229,16 @@ func (p *parts) strays() (strays []ReplicaID) {
 	return strays
 }
 
-// InitialState holds the Topics ([]TopicSpec) and Settings (map[string]string) that a new
-// cluster starts with; see Config.InitialState.
-type InitialState = metastore.InitialState
-
-// TopicSpec holds the Name and Config of a topic in [InitialState].
-type TopicSpec = metastore.TopicSpec
+// outdatedMembers returns the members that keep the cluster version from rising. A follower returns the
+// leader's last report.
+func (n *Node) outdatedMembers() []string {
+	if p := n.parts.Load(); p != nil {
+		if names, ok := p.steward.Behind(); ok {
+			return names
+		}
+	}
+	if h := n.heartbeater.Load(); h != nil {
+		return h.Behind()
+	}
+	return nil
+}

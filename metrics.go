@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/labeled"
+	"github.com/stelelog/stele/internal/node/eventloop"
 	"github.com/stelelog/stele/internal/node/metrics"
 	"github.com/stelelog/stele/internal/node/peers"
 	"github.com/stelelog/stele/internal/problem"
@@ -96,10 +97,7 @@ func onceJoined[S any](n *Node, t metrics.Table[S], snapshot func(*parts) S) met
 func (n *Node) nodeStats() (metrics.NodeStats, bool) {
 	ready := n.Readiness().Ready()
 	disk := n.diskStatus()
-	events := map[string]uint64{}
-	for e, name := range eventNames {
-		events[name] = n.events.calls[e].Load()
-	}
+	events := n.events.Stats()
 	olderEpoch, otherPlan := n.net.Rejected()
 	p := n.parts.Load()
 
@@ -114,10 +112,10 @@ func (n *Node) nodeStats() (metrics.NodeStats, bool) {
 		DiskBallast:      disk.Ballast,
 		DiskFull:         disk.Full,
 		DiskStalled:      disk.Stalled > 0,
-		Events:           events,
-		EventsSuperseded: n.events.superseded.Load(),
-		EventsPanicked:   n.events.panics.Load(),
-		EventRunning:     n.events.busy(),
+		Events:           events.Calls,
+		EventsSuperseded: events.Superseded,
+		EventsPanicked:   events.Panics,
+		EventRunning:     n.events.Busy(),
 	}, true
 }
 
@@ -127,7 +125,7 @@ func (n *Node) clusterStats(p *parts) metrics.ClusterStats {
 		Seats:      map[Seat]int{},
 		Spared:     gauges.Spared,
 		Strays:     gauges.Strays,
-		Leaderless: n.leaderless.total(),
+		Leaderless: n.leaderless.Total(),
 	}
 
 	for _, m := range n.members(p) {
@@ -147,7 +145,7 @@ func (n *Node) clusterStats(p *parts) metrics.ClusterStats {
 	}
 
 	for _, t := range p.meta.Topics() {
-		if isRetired(t.State) {
+		if eventloop.IsRetired(t.State) {
 			s.RetiredTopics++
 		}
 	}

@@ -4,14 +4,11 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"encoding/binary"
 	"errors"
 	"fmt"
-	"net"
-	"runtime"
 	"sync"
 	"sync/atomic"
-	"syscall"
-	"time"
 
 	"go.uber.org/zap"
 
@@ -21,28 +18,20 @@ import (
 	"github.com/stelelog/stele/internal/invariant"
 	"github.com/stelelog/stele/internal/node/crashes"
 	"github.com/stelelog/stele/internal/node/credwatch"
-	"github.com/stelelog/stele/internal/node/declare"
 	"github.com/stelelog/stele/internal/node/discovery"
-	"github.com/stelelog/stele/internal/node/disposal"
-	"github.com/stelelog/stele/internal/node/electionlog"
+	"github.com/stelelog/stele/internal/node/diskwatch"
+	"github.com/stelelog/stele/internal/node/eventloop"
 	"github.com/stelelog/stele/internal/node/insync"
+	"github.com/stelelog/stele/internal/node/metrics"
 	"github.com/stelelog/stele/internal/node/peers"
+	"github.com/stelelog/stele/internal/node/rejoin"
+	"github.com/stelelog/stele/internal/node/startup"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/problem"
-	"github.com/stelelog/stele/internal/shortage"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/membership"
-	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/fanout"
-	"github.com/stelelog/stele/topic/group"
-	"github.com/stelelog/stele/topic/ingress"
-	"github.com/stelelog/stele/topic/queue"
-	"github.com/stelelog/stele/topic/statehost"
-	"github.com/stelelog/stele/topic/txn"
 	"github.com/stelelog/stele/transport"
 )
 
@@ -59,8 +48,8 @@ type Node struct {
 	parts   atomic.Pointer[parts] // nil until the node is part of a cluster
 	process uint64                // random ID of this run
 	genesis *membership.Genesis
-	disk    *diskWatch
-	events  *eventLoop
+	disk    *diskwatch.Watch
+	events  *eventloop.Loop
 	guard   *hostcall.Guard
 	inSync  func() *insync.Check // starts the check at the first call
 	turn    insync.Turn
@@ -80,7 +69,7 @@ type Node struct {
 
 	discovery    *discovery.Source // nil on a client
 	joinRequests atomic.Uint64     // join requests sent
-	leaderless   leaderless
+	leaderless   metrics.Leaderless
 	inquiring    atomic.Pointer[string] // why a disposable member has not opened its components yet, or nil
 
 	initialJoiner atomic.Pointer[membership.Joiner]      // used until the node is a member
@@ -100,40 +89,6 @@ type Node struct {
 		failed  error         // permanent failure, if any
 		changed notify.Signal // broadcast when readiness may have changed
 	}
-}
-
-// parts holds the components that exist once the node is a member of a cluster. A client has nil
-// for host, ingress, steward, admin, disposal and briefs.
-type parts struct {
-	host       *raftlog.Host
-	meta       *metastore.Store
-	topics     *topic.Manager
-	groups     *group.Service
-	states     *statehost.Service
-	queues     *queue.Service
-	declarer   declare.Declarer
-	fanout     *fanout.Service
-	txns       *txn.Service
-	ingress    *ingress.Service
-	steward    *membership.Steward
-	admin      *membership.Orders
-	disposal   *disposal.Agent
-	briefs     *status.Briefs
-	drainCache drainCache
-	gate       drainGate
-
-	opened      time.Time
-	versionHeld atomic.Bool // the wait for a new cluster's version and zones has timed out
-}
-
-// failure returns the error that stopped the raft host or the metadata store, if any.
-func (p *parts) failure() error { return errors.Join(p.hostFailure(), p.meta.Failed()) }
-
-func (p *parts) hostFailure() error {
-	if p.host == nil {
-		return nil
-	}
-	return p.host.Failed()
 }
 
 // Open starts a node: it locks and recovers the data directory and starts listening. It does
@@ -183,7 +138,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	cfg.warnOfMemoryLimit()
 	given.warnOfIgnored(cfg.Logger)
 
-	disk := newDiskWatch()
+	disk := diskwatch.New()
 	store, err := storage.Open(storage.Config{
 		FS:              cfg.FS,
 		Dir:             cfg.Dir,
@@ -193,14 +148,14 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 		SegmentSize:     cmp.Or(cfg.SegmentBytes, defaultSegment),
 		Logger:          cfg.Logger.Named("storage"),
 		Reserve:         max(0, cfg.DiskReserve),
-		OnFull:          disk.onFull,
+		OnFull:          disk.Wake,
 		MaxOpenFiles:    cfg.MaxOpenFiles,
 		LogBufferSize:   cfg.limits().LogBuffer,
 		GrowJournal:     growJournal,
 		GrowBallast:     growBallast,
 	})
 	if err != nil {
-		return nil, withStartupOutcome(err)
+		return nil, startup.WithOutcome(err)
 	}
 
 	n := &Node{
@@ -217,8 +172,8 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 		n.clock = c
 	}
 	n.ctx, n.cancel = context.WithCancel(context.WithoutCancel(ctx))
-	n.events = newEventLoop(n)
 	n.problems = problem.NewList(cfg.Name)
+	n.events = n.newEventLoop()
 	n.accepted, _ = problem.ParseAcceptances(cfg.AcceptedProblems) // they have been validated
 	n.problems.SetAccepted(n.accepted)
 	n.inSync = sync.OnceValue(n.startInSyncCheck)
@@ -229,7 +184,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	if err := n.start(ctx); err != nil {
 		n.cancel()
 		n.running.Wait()
-		return nil, withStartupOutcome(errors.Join(err, store.Close()))
+		return nil, startup.WithOutcome(errors.Join(err, store.Close()))
 	}
 
 	if err := crashes.Start(cfg.FS, store.Dir(), n.problems, clock.System().Now()); err != nil {
@@ -237,12 +192,12 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	}
 
 	n.reportOpenPort()
-	n.running.Go(func() { n.watchDisk(n.ctx) })
+	n.running.Go(n.watchDisk)
 	n.running.Go(n.watchProblems)
 	n.running.Go(func() { n.discovery.Run(n.ctx) })
 	n.running.Go(n.watchDiscovery)
 	n.running.Go(func() { n.credentials.Run(n.ctx, n.problems) })
-	n.events.start()
+	n.startEvents()
 	return n, nil
 }
 
@@ -260,27 +215,6 @@ func (c *Config) guardHostCode() (g *hostcall.Guard) {
 	return g
 }
 
-// withStartupOutcome adds an outcome to a startup error. It is Retry if a resource is temporarily
-// unavailable (the directory lock, the address, disk space or file descriptors), and Refused
-// otherwise.
-func withStartupOutcome(err error) error {
-	var network *net.OpError
-	switch {
-	case errors.Is(err, ErrRetry) || errors.Is(err, ErrRefused):
-		return err
-	case errors.Is(err, ErrLocked), errors.As(err, &network), shortage.Is(err):
-		return raftlog.Retry(err)
-	}
-
-	var damage *DamageError
-	if errors.As(err, &damage) {
-		err = fmt.Errorf("stele: %w; the node may have lost acknowledged data: "+
-			"move the directory away and start the node with an empty one, "+
-			"so that it rejoins and copies the data from its peers (not possible in a single-node cluster)", err)
-	}
-	return raftlog.Refused(err)
-}
-
 // start starts the network. It then opens the components if the node is a member, and otherwise
 // starts to bootstrap or join a cluster.
 func (n *Node) start(ctx context.Context) error {
@@ -294,7 +228,7 @@ func (n *Node) start(ctx context.Context) error {
 	}
 
 	n.genesis = n.newGenesis(id.Nonce, state)
-	if n.single && !state.Belongs() && !renewed(id) {
+	if n.single && !state.Belongs() && !rejoin.Renewed(id) {
 		if _, err := n.genesis.Run(ctx); err != nil {
 			return errors.Join(err, n.net.Transport.Close())
 		}
@@ -304,7 +238,7 @@ func (n *Node) start(ctx context.Context) error {
 
 	n.process = newProcessID()
 	identity := transport.Identity{Cluster: n.cfg.Cluster, Name: n.cfg.Name, Process: n.process}
-	if state.Belongs() || renewed(id) {
+	if state.Belongs() || rejoin.Renewed(id) {
 		identity = n.identity(peers.PlanTag(state))
 	}
 	if err := n.net.Transport.Start(identity, n.net); err != nil {
@@ -323,7 +257,7 @@ func (n *Node) start(ctx context.Context) error {
 		return nil
 	}
 
-	if renewed(id) || (n.cfg.Disposable && id.Node != 0) {
+	if rejoin.Renewed(id) || (n.cfg.Disposable && id.Node != 0) {
 		n.startReturn(state)
 		return nil
 	}
@@ -340,36 +274,26 @@ func (n *Node) start(ctx context.Context) error {
 	return nil
 }
 
-// newGenesis returns the node's side of the cluster bootstrap, which continues from the stored state.
-func (n *Node) newGenesis(nonce raftlog.Nonce, state membership.State) *membership.Genesis {
-	var caller membership.Caller = n.net
-	if n.single {
-		caller = localGenesis{n}
-	}
-
-	return membership.NewGenesis(membership.GenesisConfig{
-		Cluster: n.cfg.bootstrapKey(),
-		Name:    n.cfg.Name,
-		Peers:   n.cfg.peers(),
-		Nonce:   nonce,
-		State:   state,
-		Save:    n.saveGenesis,
-		Caller:  caller,
-		Clock:   n.clock,
-		Logger:  n.log.Named("membership"),
-		Random:  func(p []byte) { _, _ = rand.Read(p) }, // crypto/rand.Read never fails
-
-		Addr:     n.Addr,
-		Observer: n.cfg.Observer,
-	})
+// newProcessID returns a random ID for this run of the node.
+func newProcessID() uint64 {
+	var b [8]byte
+	_, _ = rand.Read(b[:]) // crypto/rand.Read never fails
+	return binary.LittleEndian.Uint64(b[:])
 }
 
-// localGenesis delivers a single node's bootstrap requests to the node itself, so that Open can
-// form the cluster without the network.
-type localGenesis struct{ node *Node }
+// Name returns the node's name.
+func (n *Node) Name() string { return n.cfg.Name }
 
-func (g localGenesis) CallAddr(ctx context.Context, _, _ string, req []byte) ([]byte, error) {
-	return g.node.genesis.HandleCall(ctx, req)
+// Addr returns the address at which peers reach the node, or "local" for a single node without
+// an address. A client normally has none.
+func (n *Node) Addr() string { return n.net.Transport.Addr() }
+
+// ids returns the IDs of the node and its cluster.
+func (n *Node) ids() storage.Identity {
+	if n.client != nil {
+		return *n.client
+	}
+	return n.store.Identity()
 }
 
 // identity returns the handshake identity of a member or client.
@@ -385,31 +309,6 @@ func (n *Node) identity(planTag uint64) transport.Identity {
 	}
 }
 
-// bootstrapOrJoin bootstraps a cluster with the initial members, or joins an existing one.
-func (n *Node) bootstrapOrJoin() { n.enter(n.joinerConfig(nil)) }
-
-// enter makes the node a member unless it is one, and opens its components.
-func (n *Node) enter(cfg membership.JoinerConfig) {
-	state, err := n.becomeMember(cfg)
-	if n.ctx.Err() != nil {
-		return
-	}
-
-	if other := (*membership.SettingsError)(nil); errors.As(err, &other) {
-		err = cmp.Or(settings{other.Want}.check(&n.cfg, "the cluster's value"), err)
-	}
-	if err == nil {
-		n.net.Transport.SetIdentity(n.identity(peers.PlanTag(state)))
-		err = n.assemble(n.ctx, state)
-	}
-
-	if errors.As(err, new(syscall.Errno)) { // its disk has failed, which is no fault of a caller
-		err = raftlog.Retry(err)
-	}
-	n.fail(err)
-	n.signalChange()
-}
-
 // fail records a permanent failure. The first one is kept.
 func (n *Node) fail(err error) {
 	if err == nil || n.ctx.Err() != nil {
@@ -418,7 +317,7 @@ func (n *Node) fail(err error) {
 
 	var removed *RemovedError
 	if errors.As(err, &removed) { // the normal end of a decommission
-		removed.Rejoinable = n.mayRenew(err)
+		removed.Rejoinable = rejoin.MayRenew(err, n.cfg.Disposable)
 		n.log.Info("the node was removed from the cluster", zap.String("why", removed.Reason))
 	} else {
 		n.log.Error("the node has failed", zap.Error(err))
@@ -432,339 +331,41 @@ func (n *Node) fail(err error) {
 	n.signalChange()
 }
 
-func (n *Node) signalChange() {
+// failure returns the node's permanent failure with an outcome, or nil.
+func (n *Node) failure() error {
 	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.mu.changed.Broadcast()
-}
-
-// saveGenesis durably stores the bootstrap state in the IDENTITY file.
-func (n *Node) saveGenesis(s membership.State) error {
-	id := n.store.Identity()
-	id.Genesis = s.Encode()
-	if s.Belongs() {
-		place, ok := s.Place(n.cfg.Name, id.Nonce)
-		if !ok {
-			return errors.New("stele: the initial configuration does not include this data directory")
-		}
-		if renewed(id) {
-			if err := n.prepareRejoin(id, place); err != nil {
-				return err
-			}
-		}
-		id.Node = place.Node
-		id.ClusterID = place.ClusterID
-		id.Epoch = place.Epoch
-	}
-	return n.store.SetIdentity(id)
-}
-
-// assemble opens the components of a node that is a member, and starts its background tasks.
-func (n *Node) assemble(ctx context.Context, state membership.State) error {
-	if err := n.cfg.checkInitialMembers(state.Adopted); err != nil {
-		return err
-	}
-
-	id := n.store.Identity()
-	place, _ := state.Place(n.cfg.Name, id.Nonce)
-	genesis := genesisOf(state, n.cfg.Name, id.Nonce)
-	stored, err := n.applySettings(place.SegmentBytes)
-	if err != nil {
-		return err
-	}
-	place.SegmentBytes = stored.segmentBytes
-
-	members := [][]metastore.Member{genesis.Members}
-	if r := state.Recovered; r != nil { // the local metadata may be empty or stale
-		members = append(members, membersOf(r))
-	}
-	n.net.Join(place, state, members)
-
-	p := &parts{opened: n.clock.Now(), briefs: status.NewBriefs(n.askBrief)}
-	elections := electionlog.New(n.log.Named("raftlog"))
-	if p.host, err = raftlog.Open(n.hostConfig(ctx, id.Node, elections.Observe)); err != nil {
-		return err
-	}
-	if err := n.openParts(ctx, p, place, genesis); err != nil {
-		return p.abandon(err)
-	}
-
-	// Storing the components makes them visible to the event loop, which needs its baseline first.
-	n.progress.SetBaseline(p.meta.Topics())
-	n.events.setBaseline(p.meta.Topics(), n.members(p))
-	n.parts.Store(p)
-	n.net.Attach(peers.Parts{Host: p.host, Meta: p.meta, Topics: p.topics, Steward: p.steward})
-
-	n.running.Go(func() { elections.Run(n.ctx, p.meta) })
-	n.running.Go(func() { n.announceZone(p.meta, id.Node) })
-	n.startMemberTasks(p, place, state.Joined != nil || state.Recovered != nil)
-	n.log.Info("started as a cluster member", zap.Stringer("cluster_id", place.ClusterID), zap.Stringer("id", id.Node))
-	return nil
-}
-
-func (n *Node) metaDir() string { return n.cfg.FS.PathJoin(n.store.Dir(), metaName) }
-
-// applySettings loads or creates the directory's fixed settings, and applies them to the store.
-// joined is the segment size of the cluster that the node joined, or 0.
-func (n *Node) applySettings(joined int64) (settings, error) {
-	dir := n.metaDir()
-	if err := n.store.FS().MkdirAll(dir, 0o755); err != nil {
-		return settings{}, fmt.Errorf("stele: create %s: %w", dir, err)
-	}
-
-	stored, err := loadSettings(n.store.FS(), dir, &n.cfg, joined)
-	if err != nil {
-		return settings{}, err
-	}
-	if err := n.store.SetSegmentSize(stored.segmentBytes); err != nil {
-		return settings{}, fmt.Errorf("stele: settings in %s: %w", dir, err)
-	}
-	return stored, nil
-}
-
-// openParts opens the components that build on p.host, each after those that it uses. After an
-// error, the caller must call p.abandon.
-func (n *Node) openParts(ctx context.Context, p *parts, place membership.Joined, genesis metastore.Genesis) (err error) {
-	if p.meta, err = metastore.Open(ctx, n.metastoreConfig(p, place, genesis)); err != nil {
-		return err
-	}
-	noNetwork := n.single && n.Addr() == localAddr
-	if noNetwork && len(p.meta.Members()) != 1 {
-		return &ConfigError{"Listen", "", "host:port, because the cluster in " + n.cfg.Dir + " has other members"}
-	}
-
-	n.store.RetryShortages(n.ctx.Done()) // not earlier: Open reports a shortage instead of waiting
-	if p.topics, err = topic.Open(n.topicConfig(p)); err != nil {
-		return err
-	}
-	n.openServices(p)
-	if err := n.openIngress(p); err != nil {
-		return err
-	}
-
-	if p.steward, err = membership.NewSteward(n.stewardConfig(p, place)); err != nil {
-		return err
-	}
-	p.admin = &membership.Orders{ToLeader: n.toLeader(p, place), Place: place, Timeout: n.cfg.CallTimeout}
-	p.disposal = n.newDisposalAgent(p, place.Node)
-	p.gate.notice = cmp.Or(n.membershipInterval(), drainNotice)
-	return nil
-}
-
-// abandon closes the components that were opened before err occurred. It returns err joined with their errors.
-func (p *parts) abandon(err error) error {
-	if p.topics != nil {
-		err = errors.Join(err, p.topics.Close())
-	}
-	if p.host != nil {
-		p.host.Abort()
-	}
-	if p.meta != nil {
-		err = errors.Join(err, p.meta.Close())
-	}
-	return err
-}
-
-// hostConfig returns the configuration of the raft host. observe is the last of its step hooks.
-func (n *Node) hostConfig(ctx context.Context, self NodeID, observe func(*raftlog.Core, *raftlog.Effects)) raftlog.Config {
-	cfg := n.cfg.raftlog(self, n.store, n.net)
-	cfg.StepHook = stepHooks(n.events.stepHook(), invariant.From(ctx).Step)
-	cfg.StepHook = stepHooks(cfg.StepHook, observe)
-	cfg.Clock = n.clock
-	cfg.Loops = cmp.Or(invariant.From(ctx).Loops, raftLoops(runtime.GOMAXPROCS(0)))
-	cfg.OnDisk = n.signalChange
-	n.fitRaftMessages(&cfg)
-
-	// The host starts before the metadata store, so these report false until all components are open.
-	cfg.Removed = func(g raftlog.GroupID, r raftlog.ReplicaID) bool {
-		p := n.parts.Load()
-		return p != nil && p.meta.ReplicaDead(g, r)
-	}
-	cfg.Sleep = func() bool {
-		p := n.parts.Load()
-		return p != nil && p.meta.ClusterVersion() >= since.Sleep
-	}
-	return cfg
-}
-
-func (n *Node) metastoreConfig(p *parts, place membership.Joined, genesis metastore.Genesis) metastore.Config {
-	election := time.Duration(n.cfg.ElectionTicks) * n.cfg.Tick
-
-	return metastore.Config{
-		Host:              p.host,
-		FS:                n.store.FS(),
-		Dir:               n.cfg.FS.PathJoin(n.metaDir(), "db"),
-		Node:              n.store.Identity().Node,
-		Replica:           place.Replica,
-		Genesis:           genesis,
-		Caller:            n.net,
-		Streamer:          peers.MetaStreams{Net: n.net},
-		Clock:             n.clock,
-		ContactTimeout:    n.cfg.ContactTimeout,
-		ProposeTimeout:    n.cfg.CallTimeout,
-		BarrierTimeout:    min(max(5*time.Second, 2*election), time.Minute),
-		AttemptTimeout:    min(max(2*time.Second, 2*election), 10*time.Minute),
-		Logger:            n.log.Named("metastore"),
-		Newest:            metastore.NewestOf(n.cfg.MaxVersion),
-		Behind:            n.outdatedMembers,
-		StateHashInterval: n.cfg.MetadataCheckInterval,
-		OnStateSplit:      n.noteSplit,
-
-		Avoid: func(ctx context.Context) (stopping, recent []NodeID) { return p.briefs.Avoid(ctx, p.meta.Members()) },
-	}
-}
-
-func (n *Node) topicConfig(p *parts) topic.Config {
-	return topic.Config{
-		Meta:        p.meta,
-		Host:        p.host,
-		Store:       n.store,
-		Node:        n.store.Identity().Node,
-		Caller:      n.net,
-		Streamer:    peers.TopicStreams{Net: n.net},
-		Clock:       n.clock,
-		Problems:    n.problems,
-		Briefs:      p.briefs,
-		CallTimeout: n.cfg.CallTimeout,
-		Logger:      n.log.Named("topic"),
-		Trace:       n.cfg.Trace,
-		Propagator:  n.cfg.Propagator,
-		Validate:    n.cfg.Validate,
-
-		NoBalance:            n.cfg.NoRebalance,
-		NoHandBack:           n.cfg.NoLeaderRebalance,
-		TrustClock:           n.cfg.TrustClock,
-		DeleteGrace:          n.cfg.DeleteGrace,
-		EraseWithin:          n.cfg.EraseWithin,
-		RebuildAfter:         n.cfg.RebuildAfter,
-		FillBytesPerSecond:   n.cfg.CopyRate,
-		MaxPendingBytes:      n.cfg.limits().Pending,
-		MaxMessageBytes:      int(n.net.Limit()),
-		VerifyInterval:       n.cfg.VerifyInterval,
-		VerifyBytesPerSecond: n.cfg.VerifyBytesPerSecond,
-		StartupSweepWait:     n.cfg.StartupSweepWait,
-		SweepInterval:        n.cfg.SweepInterval,
-		QuarantineGrace:      n.cfg.QuarantineGrace,
-		FirstReplica:         n.firstReplica(),
-
-		OnMove:           queued(n.events, moveChanged, n.cfg.Events.MoveChanged),
-		OnDamage:         queued(n.events, damageChanged, n.cfg.Events.DamageChanged),
-		OnReclaimed:      queued(n.events, reclaimed, n.cfg.Events.Reclaimed),
-		OnReclaimRefused: queued(n.events, reclaimRefused, n.cfg.Events.ReclaimRefused),
-		OnQuarantined:    queued(n.events, quarantined, n.cfg.Events.Quarantined),
-		OnRestored:       queued(n.events, restored, n.cfg.Events.Restored),
-	}
-}
-
-// openServices opens the features that run on members and clients alike.
-func (n *Node) openServices(p *parts) {
-	states := statehost.Config{MemoryBytes: n.cfg.MemoryBytes, SegmentBytes: cmp.Or(n.cfg.SegmentBytes, defaultSegment)}
-	if n.store != nil {
-		states.FS = n.store.FS()
-		states.Dir = n.cfg.FS.PathJoin(n.store.Dir(), "state")
-	}
-	p.states = statehost.NewService(p.topics, states)
-
-	p.queues = queue.NewService(p.topics, n.cfg.limits().QueueCache)
-	p.declarer.Topics = p.topics
-	p.declarer.Queues = p.queues
-	p.queues.UseStores(p.states)
-
-	p.fanout = fanout.NewService(p.topics, n.cfg.limits().Fanout)
-	p.groups = group.NewService(p.topics)
-	p.txns = txn.NewService(p.topics, p.groups)
-}
-
-// stepHooks returns a hook that calls a and b. Either may be nil.
-func stepHooks(a, b func(*raftlog.Core, *raftlog.Effects)) func(*raftlog.Core, *raftlog.Effects) {
-	switch {
-	case a == nil:
-		return b
-	case b == nil:
-		return a
-	}
-	return func(c *raftlog.Core, e *raftlog.Effects) {
-		a(c, e)
-		b(c, e)
-	}
-}
-
-// ready returns the node's components, or an error if it cannot serve.
-func (n *Node) ready() (*parts, error) {
-	n.mu.Lock()
-	closed := n.mu.closed
-	failed := n.mu.failed
+	err := n.mu.failed
 	n.mu.Unlock()
 
-	switch p := n.parts.Load(); {
-	case closed:
-		return nil, raftlog.Retry(ErrClosed)
-	case failed != nil:
-		return nil, withStartupOutcome(failed)
-	case p == nil:
-		return nil, raftlog.Retry(fmt.Errorf("%w: %s", ErrNotReady, n.notMemberReason()))
-	default:
-		if cause, ok := errors.AsType[*HistoryError](p.hostFailure()); ok {
-			return nil, raftlog.Refused(cause)
-		}
-		return p, nil
+	if p := n.parts.Load(); err == nil && p != nil {
+		err = p.failure()
 	}
-}
-
-// Close shuts the node down gracefully. It tries once to transfer each leadership, flushes
-// pending writes and releases all resources. Calls in progress fail with ErrClosed. Close waits
-// for a hung disk sync even after ctx ends, because the directory must stay locked until the
-// sync returns.
-//
-// Prefer [Node.Shutdown] for a member of a cluster. Close does not check that the others can spare the
-// node, and transfers no leadership if ctx has ended. A disposable member logs what it leaves behind.
-//
-// Close waits for host code only until ctx ends, and then returns an error that matches
-// ctx.Err(). If an Events function or ProduceAsync callback is blocked, the node is closed
-// regardless; both may call Close themselves. If other host code is blocked, such as the logger
-// or Trace, shutdown continues in the background and the directory stays locked until that code
-// returns.
-//
-// Close is idempotent. A later call waits again and returns the result of the
-// shutdown; after Abort it does nothing.
-//
-// Close gives up within about 250 ms of the end of ctx. It always waits for the callbacks of ServerTLS
-// and ClientTLS, for at most 100 ms for a connection, and never for Validate or the Propagator. Abort
-// waits for blocked host code without a limit, except for connections.
-func (n *Node) Close(ctx context.Context) error {
-	if err := checkContext(ctx, "Node.Close"); err != nil {
+	if err == nil || errors.Is(err, ErrRefused) {
 		return err
 	}
-
-	n.orderly.Store(true)
-	n.beginShutdown(func(p *parts) error { return p.host.Close(ctx) })
-	if err := n.guard.Wait(ctx, n.closed); err != nil {
-		return raftlog.Retry(fmt.Errorf("stele: the node is still closing: %w", err))
-	}
-	return errors.Join(n.result, n.awaitCallbacks(ctx))
+	return startup.WithOutcome(err)
 }
 
-// Abort stops the node like a crash, without transferring leadership or flushing. It returns
-// when the node has stopped. It is idempotent, and interrupts a Close in progress.
-func (n *Node) Abort() {
-	abort := func(p *parts) error { p.host.Abort(); return nil }
-	if p := n.parts.Load(); p != nil && p.host != nil && n.isClosed() {
-		_ = abort(p) // interrupts the leadership transfers of a running Close
+// watchFailure waits until the node is removed, is fenced or fails, and then ends the
+// lifetime that all calls share, with that reason.
+func (n *Node) watchFailure(p *parts) {
+	for n.ctx.Err() == nil {
+		_, on := n.readiness()
+		if err := n.failure(); err != nil {
+			p.meta.Interrupt(err)
+			p.topics.Internals().Fail(err)
+			return
+		}
+		on.wait(nil, n.ctx.Done())
 	}
-
-	n.beginShutdown(abort)
-	<-n.closed
-	_ = n.awaitCallbacks(context.Background())
 }
 
-// awaitCallbacks waits, after shutdown, for the Events functions and ProduceAsync callbacks
-// that still run. Called from an Events function, it does not wait: a ProduceAsync callback
-// that also closes the node would be waiting for that function.
-func (n *Node) awaitCallbacks(ctx context.Context) (err error) {
-	if p := n.parts.Load(); p != nil && !n.events.inside() {
-		err = p.topics.Shutdown(ctx)
-	}
-	return errors.Join(err, n.events.wait(ctx))
+// wasRemoved reports whether the node has been notified of its removal.
+func (n *Node) wasRemoved() bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	var removed *RemovedError
+	return errors.As(n.mu.failed, &removed)
 }
 
 func (n *Node) isClosed() bool {
@@ -773,55 +374,27 @@ func (n *Node) isClosed() bool {
 	return n.mu.closed
 }
 
-// beginShutdown starts the shutdown, once. n.closed is closed when it is complete.
-func (n *Node) beginShutdown(endHost func(*parts) error) {
+// ended returns nil unless the node is closed, removed or failed. The error matches ErrClosed,
+// and the cause of a removal or failure.
+func (n *Node) ended() error {
+	if err := n.failure(); err != nil {
+		return fmt.Errorf("%w: %w", ErrClosed, err)
+	}
+	if n.ctx.Err() != nil {
+		return ErrClosed
+	}
+	return nil
+}
+
+func (n *Node) signalChange() {
 	n.mu.Lock()
-	first := !n.mu.closed
-	n.mu.closed = true
-	n.mu.Unlock()
-
-	if first {
-		go func() {
-			defer close(n.closed)
-			n.result = n.shutdown(endHost)
-		}()
-	}
+	defer n.mu.Unlock()
+	n.mu.changed.Broadcast()
 }
 
-// shutdown stops the node and releases its resources. endHost closes or aborts the raft host.
-func (n *Node) shutdown(endHost func(*parts) error) error {
-	// Wait for the background tasks first: bootstrapOrJoin may still be opening components.
-	n.cancel()
-	n.running.Wait()
-	n.signalChange()
-	n.unregisterMetrics()
-	if n.orderly.Load() {
-		n.warnOfSkippedHandOver()
-	}
-
-	var errs []error
-	if p := n.parts.Load(); p != nil {
-		if p.host != nil {
-			errs = append(errs, endHost(p))
-		}
-		_ = p.topics.Shutdown(n.ctx) // n.ctx has ended, so this does not wait; awaitCallbacks does
-		errs = append(errs, n.net.Close(), p.meta.Close())
-	} else {
-		errs = append(errs, n.net.Close())
-	}
-
-	if n.store != nil {
-		if n.orderly.Load() {
-			_ = crashes.Stop(n.cfg.FS, n.store.Dir()) // at worst, this stop counts as a crash
-		}
-		errs = append(errs, n.store.Close())
-	}
-	return errors.Join(errs...)
+// changed returns a channel that the next signalChange closes.
+func (n *Node) changed() <-chan struct{} {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.mu.changed.Wait()
 }
-
-// Name returns the node's name.
-func (n *Node) Name() string { return n.cfg.Name }
-
-// Addr returns the address at which peers reach the node, or "local" for a single node without
-// an address. A client normally has none.
-func (n *Node) Addr() string { return n.net.Transport.Addr() }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/node/eventloop"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/internal/zones"
@@ -145,7 +146,7 @@ const callbackPatience = time.Minute
 // blockedEvents returns a problem of kind k if a callback of Config.Events hangs.
 func (n *Node) blockedEvents(k *problem.Kind, s problem.Subject) []problem.Problem {
 	now := clock.System().Now()
-	busy := n.events.busy()
+	busy := n.events.Busy()
 	facts := problem.Progress{
 		Deadline: now.Add(callbackPatience - busy),
 		Error:    fmt.Sprintf("a callback of Config.Events has blocked all later events for %v", busy.Round(time.Second)),
@@ -168,7 +169,7 @@ func (n *Node) findProblems(logBytes int64) (all []problem.Problem) {
 		return nil
 	}
 
-	if space := n.disk.space.Load(); space != nil {
+	if space := n.disk.Space(); space != nil {
 		all = status.DiskProblems(self, *space, logBytes)
 	}
 	if stalls := p.host.ReplicationStalls(); len(stalls) > 0 {
@@ -205,7 +206,7 @@ func (n *Node) findProblems(logBytes int64) (all []problem.Problem) {
 
 func (n *Node) noteSplit(s MetadataSplit) {
 	n.split.Store(&s)
-	if report := queued(n.events, metadataSplit, n.cfg.Events.MetadataSplit); report != nil {
+	if report := eventloop.Queued(n.events, eventloop.MetadataSplit, n.cfg.Events.MetadataSplit); report != nil {
 		report(s)
 	}
 }

@@ -90,6 +90,17 @@ func (n *Node) CreateQueue(ctx context.Context, topic, name string, cfg QueueCon
 	return request(ctx, n, "Node.CreateQueue", func(p *parts) (*Queue, error) { return p.queues.Create(ctx, topic, name, cfg) })
 }
 
+// EnsureQueue declares a work queue on a topic, as [Node.EnsureTopic] does a topic. It never turns
+// on DeleteFinished for an existing queue, and uses cfg.Start only for a new one. It keeps DeadLetter
+// while letters wait in that topic.
+//
+// Errors are those of [Node.CreateQueue], except ErrQueueExists.
+//
+// Only members notice that a declared setting of a queue was replaced later.
+func (n *Node) EnsureQueue(ctx context.Context, topic, name string, cfg QueueConfig) (*Queue, error) {
+	return request(ctx, n, "Node.EnsureQueue", func(p *parts) (*Queue, error) { return p.declarer.Queue(ctx, topic, name, cfg) })
+}
+
 // OpenQueue returns an existing queue of a topic, or ErrQueueNotFound.
 func (n *Node) OpenQueue(ctx context.Context, topic, name string) (*Queue, error) {
 	return request(ctx, n, "Node.OpenQueue", func(p *parts) (*Queue, error) { return p.queues.Open(ctx, topic, name) })

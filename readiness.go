@@ -1,15 +1,21 @@
 package stele
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/node/insync"
+	"github.com/stelelog/stele/internal/node/metadir"
+	"github.com/stelelog/stele/internal/node/startup"
+	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -106,7 +112,7 @@ func (n *Node) readiness() (r Readiness, on signals) {
 	case errors.As(failed, &fenced):
 		return Readiness{Fenced, failed.Error()}, on
 	case failed != nil:
-		return Readiness{Failed, withStartupOutcome(failed).Error()}, on
+		return Readiness{Failed, startup.WithOutcome(failed).Error()}, on
 	case p == nil && n.inquiring.Load() != nil:
 		return Readiness{NoLeader, n.notMemberReason()}, on
 	case p == nil && n.isJoining():
@@ -118,7 +124,7 @@ func (n *Node) readiness() (r Readiness, on signals) {
 	var leader NodeID
 	leader, on.leader = p.meta.Leader() // subscribe before checking for a failure, which signals this channel
 	if err := p.failure(); err != nil {
-		return Readiness{Failed, withStartupOutcome(err).Error()}, on
+		return Readiness{Failed, startup.WithOutcome(err).Error()}, on
 	}
 	if n.client != nil {
 		return n.clientReadiness(p.meta, leader), on
@@ -250,91 +256,6 @@ func (n *Node) WaitReady(ctx context.Context) error {
 	}
 }
 
-// defaultWait limits the wait for the cluster if the context has no deadline. A member that never
-// starts or is never upgraded must not block such a call forever.
-const defaultWait = 30 * time.Second
-
-// A condition returns an error while it is not met, and a channel that is closed
-// when that may have changed.
-type condition func(*parts) (changed <-chan struct{}, unmet error)
-
-// await waits until the node is part of a cluster and cond is met. It returns
-// early if the node closes or fails.
-func (n *Node) await(ctx context.Context, cond condition) (*parts, error) {
-	var limit <-chan time.Time
-	if _, ok := ctx.Deadline(); !ok {
-		timer := n.clock.NewTimer(defaultWait)
-		defer timer.Stop()
-		limit = timer.C()
-	}
-
-	for expired := false; ; {
-		// Take each channel before reading the state that it signals, so that no change is missed.
-		n.mu.Lock()
-		nodeChanged := n.mu.changed.Wait()
-		n.mu.Unlock()
-
-		var changed, leaderChanged <-chan struct{}
-		p, err := n.ready()
-		if err == nil {
-			_, leaderChanged = p.meta.Leader() // also signals a failure
-			if changed, err = cond(p); err == nil || p.failure() != nil {
-				return p, nil // a failed component reports its own error
-			}
-		} else if !errors.Is(err, ErrNotReady) {
-			return nil, err
-		}
-
-		if ctx.Err() != nil {
-			return nil, fmt.Errorf("%w: %w", err, ctx.Err())
-		}
-		if expired {
-			return nil, err
-		}
-
-		select {
-		case <-changed:
-		case <-nodeChanged:
-		case <-leaderChanged:
-		case <-n.ctx.Done():
-		case <-ctx.Done():
-		case <-limit:
-			expired = true
-		}
-	}
-}
-
-// serving returns the node's components once its metadata has caught up.
-func (n *Node) serving(ctx context.Context, call string) (*parts, error) {
-	if err := checkContext(ctx, call); err != nil {
-		return nil, err
-	}
-
-	return n.await(ctx, func(p *parts) (<-chan struct{}, error) {
-		if p.meta.AppliedCaughtUp() {
-			return nil, nil
-		}
-		return p.meta.CaughtUp(), fmt.Errorf("%w: %v: %w", ErrNotReady, n.Readiness(), ErrUnavailable)
-	})
-}
-
-// servingAsMember returns the node's components once its metadata has caught up. It fails on a
-// client.
-func (n *Node) servingAsMember(ctx context.Context, call string) (*parts, error) {
-	if err := cmp.Or(checkContext(ctx, call), n.requireMember(call)); err != nil {
-		return nil, err
-	}
-	return n.serving(ctx, call)
-}
-
-// servingLocally returns a member's components for calls that work without a quorum.
-func (n *Node) servingLocally(ctx context.Context, call string) (*parts, error) {
-	if err := cmp.Or(checkContext(ctx, call), n.requireMember(call)); err != nil {
-		return nil, err
-	}
-	return n.await(ctx, func(*parts) (<-chan struct{}, error) { return nil, nil })
-}
-
 // ReadinessChanges returns a channel that delivers the current readiness, and then every change
 // of its code. The channel buffers one value, and a newer value replaces an unread one. It is
 // closed after [Closed] or when ctx ends, which also ends the goroutine that feeds it.
@@ -353,10 +274,13 @@ func (n *Node) ReadinessChanges(ctx context.Context) <-chan Readiness {
 	return changes
 }
 
+// readinessPoll is how often to check for a leader that stops responding, which has no signal.
+const readinessPoll = time.Second
+
 // sendReadiness feeds the channel of ReadinessChanges, and closes it.
 func (n *Node) sendReadiness(ctx context.Context, changes chan Readiness) {
 	defer close(changes)
-	timer := clock.System().NewTimer(pollInterval)
+	timer := clock.System().NewTimer(readinessPoll)
 	defer timer.Stop()
 
 	var sent ReadinessCode
@@ -375,7 +299,7 @@ func (n *Node) sendReadiness(ctx context.Context, changes chan Readiness) {
 			return
 		}
 
-		timer.Reset(pollInterval)
+		timer.Reset(readinessPoll)
 		on.wait(timer.C(), n.ctx.Done(), ctx.Done())
 	}
 }
@@ -392,7 +316,7 @@ func (n *Node) ReadyHandler() http.Handler { return probeHandler(n.readyProbe) }
 // purposes: it still reads, votes and can cancel its decommission.
 func (n *Node) readyProbe() (ok bool, code, reason string) {
 	r := n.Readiness()
-	if p := n.parts.Load(); r.Ready() && p.gate.closing() {
+	if p := n.parts.Load(); r.Ready() && p.gate.Closing() {
 		return false, "draining", "the node is leaving the cluster, and its last replica has moved"
 	}
 	return r.Ready(), string(r.Code), r.Reason
@@ -427,17 +351,173 @@ func probeHandler(probe func() (ok bool, code, reason string)) http.Handler {
 	})
 }
 
-// failure returns the node's permanent failure with an outcome, or nil.
-func (n *Node) failure() error {
-	n.mu.Lock()
-	err := n.mu.failed
-	n.mu.Unlock()
-
-	if p := n.parts.Load(); err == nil && p != nil {
-		err = p.failure()
+// degraded describes what is wrong with the storage of a node that can still
+// serve, or returns "".
+func (n *Node) degraded(p *parts) string {
+	var problems []string
+	if full := n.disk.Full(); full != nil {
+		problems = append(problems, full.Error())
 	}
-	if err == nil || errors.Is(err, ErrRefused) {
+	if err := n.store.Shortage(); err != nil {
+		problems = append(problems, shortageReason(err))
+	}
+
+	if p.topics.HasFailedReplicas() {
+		failed := slices.DeleteFunc(p.topics.Status(), func(s PartitionStatus) bool { return s.Err == nil })
+		if len(failed) > 0 {
+			problems = append(problems, fmt.Sprintf("retrying %d failed replica(s); %s/%d: %v",
+				len(failed), failed[0].Topic, failed[0].Partition, failed[0].Err))
+		}
+	}
+
+	if why := p.topics.Internals().Clocks(); why != "" {
+		problems = append(problems, why)
+	}
+	return strings.Join(append(problems, n.net.BrokenLinks()...), "; ")
+}
+
+// stallReason describes a disk stall that has lasted for late.
+func (n *Node) stallReason(late time.Duration) string {
+	if err := n.store.Shortage(); err != nil {
+		return shortageReason(err)
+	}
+
+	what := "a journal write" // which may consist of many operations that are only slow
+	if op := n.store.Internals().Slowest(); op.Age > late/2 {
+		what = op.Name + " " + op.Path
+	}
+	return fmt.Sprintf("%s has been blocked for %v: repair the disk, or replace the node", what, late)
+}
+
+func shortageReason(err error) string {
+	return "waiting for file descriptors or disk space: " + err.Error()
+}
+
+// WaitInSync waits until the node contributes to every majority that counts on it, so
+// that a rolling restart may stop the next node. [Node.WaitReady] returns much earlier.
+// A node is in sync when it
+//
+//   - is ready,
+//   - has its vote on the metadata, unless it is an observer or a standby, and no other vote is due to move,
+//   - has taken over the replicas of its predecessor, if it started on an empty disk,
+//   - has seen the replicas of silent disposable members rebuilt, as far as there is room for them,
+//   - has caught up in each of its replicas to within two election timeouts, and
+//   - has loaded its key-value stores, leases and schedules. The host's own state machines are not awaited.
+//
+// With Config.Disposable, a new node is in sync only when any one machine may be killed. Every copy in
+// the cluster must then have caught up on a member that is not stopping, and be spread over zones and
+// fixed members as far as is possible. That must hold twice, ten seconds apart and after the first
+// call. It can take as long as copying a node's data, and has no end while no disk has room. After a
+// restart with its directory, the node waits only for the moves that are possible.
+//
+// Partitions whose majority is on dead nodes are ignored. Once in sync, a node stays so
+// until it closes, is removed or fails; [Node.PlanStop] judges the present instead. The
+// first call starts a check in the background, which wakes each local partition once.
+//
+// Errors are those of WaitReady. If ctx ends, the error says what is missing.
+func (n *Node) WaitInSync(ctx context.Context) error {
+	if err := checkContext(ctx, "Node.WaitInSync"); err != nil {
 		return err
 	}
-	return withStartupOutcome(err)
+	if n.client != nil { // it has no replicas
+		return n.WaitReady(ctx)
+	}
+
+	check := n.inSync()
+	check.Ask()
+	for {
+		r, on := n.readiness()
+		switch err := n.failure(); {
+		case r.Code == Closed:
+			return raftlog.Retry(ErrClosed)
+		case err != nil:
+			return err
+		case notify.Closed(check.Done()):
+			return nil
+		case ctx.Err() != nil:
+			return raftlog.Retry(fmt.Errorf("%w: not in sync: %s: %w", ErrNotReady, check.Missing(), ctx.Err()))
+		}
+
+		select {
+		case <-check.Done():
+		case <-on.own:
+		case <-on.leader: // also signals a failure
+		case <-ctx.Done():
+		}
+	}
+}
+
+// InSyncHandler returns a handler for an orchestrator's startup probe. It responds at
+// once: with 200 if [Node.WaitInSync] would return nil, and with 503 otherwise. The body
+// is {"code": "in-sync" or "not-in-sync", "reason": ...}. Calling InSyncHandler starts
+// the background check. A disposable node passes ten seconds after the first request at the earliest.
+func (n *Node) InSyncHandler() http.Handler {
+	if n.client != nil {
+		return n.ReadyHandler()
+	}
+	check := n.inSync()
+	return probeHandler(func() (ok bool, code, reason string) {
+		check.Ask()
+		reason = check.Missing()
+		if n.isClosed() || n.failure() != nil {
+			reason = n.Readiness().String()
+		}
+		if reason != "" {
+			return false, "not-in-sync", reason
+		}
+		return true, "in-sync", ""
+	})
+}
+
+// startInSyncCheck is called once, through n.inSync.
+func (n *Node) startInSyncCheck() *insync.Check {
+	check := insync.NewCheck(insync.Config{
+		Within:   n.catchUpTime(),
+		Clock:    n.clock,
+		Rebuilds: !n.cfg.NoRebalance && n.cfg.RebuildAfter >= 0,
+		Source:   n.statusSource,
+		Problems: n.problems,
+		Machines: func() []status.Machine { return n.brief().Machines },
+
+		Disposable: n.cfg.Disposable,
+		Zone:       n.cfg.Zone,
+		Record:     insync.Record{FS: n.cfg.FS, Dir: metadir.Path(n.cfg.FS, n.store.Dir())},
+
+		View: func(ctx context.Context) (NodeID, insync.View, error) {
+			r := n.Readiness()
+			p := n.parts.Load()
+			if !r.Ready() {
+				return 0, insync.View{}, errors.New(r.String())
+			}
+			err := p.meta.Barrier(ctx)
+			return n.store.Identity().Node, p.view(), err
+		},
+		ReadIndex: func(ctx context.Context, topic raftlog.Incarnation, partition uint32) error {
+			return n.parts.Load().topics.Internals().ReadIndex(ctx, topic, partition)
+		},
+	})
+
+	// Shutdown sets closed under the lock before it waits for n.running, so it cannot miss this goroutine.
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if !n.mu.closed {
+		n.running.Go(func() { check.Run(n.ctx) })
+	}
+	return check
+}
+
+// catchUpTime is how far a replica that is in sync may trail its leader.
+func (n *Node) catchUpTime() time.Duration {
+	return 2 * time.Duration(n.cfg.ElectionTicks) * n.cfg.Tick
+}
+
+func (p *parts) view() insync.View {
+	leader, _ := p.meta.Leader()
+	return insync.View{
+		Leader:  leader,
+		Members: p.meta.Members(),
+		Conf:    p.meta.GroupStatus().Conf,
+		Topics:  p.meta.Topics(),
+		Version: p.meta.ClusterVersion(),
+	}
 }

@@ -6,10 +6,10 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"io/fs"
-	"iter"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/node/recovery"
+	"github.com/stelelog/stele/internal/node/startup"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -81,134 +81,11 @@ const (
 // Errors include ErrLocked, *IdentityError, *RecoveringError, *DamageError and *FormatError.
 func SurveyDir(cfg Config) (Survey, error) {
 	cfg = cfg.withDefaults()
-	s, err := surveyDir(&cfg)
+	s, err := recovery.Survey(cfg.offlineStorage())
 	if err != nil {
-		return Survey{}, withStartupOutcome(fmt.Errorf("stele: survey of %s: %w", cfg.Dir, err))
+		return Survey{}, startup.WithOutcome(fmt.Errorf("stele: survey of %s: %w", cfg.Dir, err))
 	}
 	return s, nil
-}
-
-func surveyDir(cfg *Config) (_ Survey, err error) {
-	if _, err := cfg.FS.Stat(cfg.Dir); err != nil {
-		return Survey{}, err
-	}
-	lock, err := storage.LockDir(cfg.FS, cfg.Dir)
-	if err != nil {
-		return Survey{}, err
-	}
-	defer func() { err = errors.Join(err, lock.Close()) }()
-
-	off, err := storage.ReadOffline(cfg.FS, cfg.Dir)
-	if err != nil {
-		return Survey{}, err
-	}
-	id := &off.Identity
-	if err := id.Unfinished(cfg.Dir); err != nil && id.Fenced == 0 { // a fenced directory has not been modified yet
-		return Survey{}, err
-	}
-	if err := cfg.checkIdentity(id); err != nil {
-		return Survey{}, err
-	}
-
-	state, err := membership.DecodeState(id.Genesis)
-	if err != nil {
-		return Survey{}, err
-	}
-	place, _ := state.Place(id.Name, id.Nonce)
-	s := Survey{
-		Version:   1,
-		Cluster:   id.Cluster,
-		ClusterID: membership.ID(id.ClusterID),
-		Epoch:     id.Epoch,
-		Name:      id.Name,
-		Node:      id.Node,
-		Nonce:     membership.ID(id.Nonce),
-		Replica:   place.Replica,
-		Logs:      []raftlog.LogEnd{},
-		Fenced:    id.Fenced,
-		Awaits:    membership.ID(id.Recovering.Plan),
-	}
-	if s.SegmentBytes, err = segmentBytesOf(cfg, place.SegmentBytes); err != nil {
-		return Survey{}, err
-	}
-
-	meta, err := readMetadata(cfg, off, state, place.Replica)
-	if err != nil {
-		return Survey{}, err
-	}
-	s.Metadata = membership.Surveyed(meta)
-	s.Plan = meta.Plan
-	s.Damaged = meta.Diverged != nil
-	if r := state.Recovered; r != nil {
-		s.Plan = r.Plan // the metadata may predate that recovery
-	}
-
-	for _, st := range off.Replicas {
-		var machine raftlog.Index
-		if st.Replica == place.Replica {
-			machine = meta.Applied
-		}
-		s.Logs = append(s.Logs, raftlog.LogEndOf(st, machine))
-	}
-	return s, nil
-}
-
-// segmentBytesOf returns the segment size stored in the directory, or otherwise if there is
-// none.
-func segmentBytesOf(cfg *Config, otherwise int64) (int64, error) {
-	path := cfg.FS.PathJoin(cfg.Dir, metaName, settingsFile)
-	text, err := readSettings(cfg.FS, path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return otherwise, nil
-	}
-	if err != nil {
-		return 0, err
-	}
-
-	s, err := decodeSettings(path, text)
-	return s.segmentBytes, err
-}
-
-// checkIdentity checks that id has the configured node and cluster names.
-func (c *Config) checkIdentity(id *storage.Identity) error {
-	path := c.FS.PathJoin(c.Dir, "IDENTITY")
-	switch {
-	case id.Name != c.Name:
-		return &IdentityError{Path: path, Field: "node name", Have: id.Name, Want: c.Name}
-	case id.Cluster != c.Cluster:
-		return &IdentityError{Path: path, Field: "cluster name", Have: id.Cluster, Want: c.Cluster}
-	}
-	return nil
-}
-
-// readMetadata reads the metadata as of the last entry of the node's own log.
-func readMetadata(cfg *Config, off *storage.Offline, state membership.State, replica raftlog.ReplicaID) (*metastore.Offline, error) {
-	var st storage.ReplicaState
-	for _, have := range off.Replicas {
-		if have.Replica == replica && have.Group == raftlog.MetadataGroup {
-			st = have
-		}
-	}
-
-	return metastore.ReadOffline(metastore.OfflineConfig{
-		FS:      cfg.FS,
-		Dir:     metaDB(cfg),
-		Reset:   st.Log.Reset,
-		Genesis: genesisOf(state, cfg.Name, off.Identity.Nonce),
-		Log: func(above raftlog.Index, conf raftlog.ConfState) iter.Seq2[raftlog.Entry, error] {
-			return raftlog.EntriesAbove(st, above, conf, func(yield func(storage.Entry, error) bool) {
-				for f, err := range off.Frames(replica) {
-					e := storage.Entry{}
-					if err == nil {
-						e = storage.Entry{Index: f.Index, Term: f.Term, Kind: f.Kind, Data: f.Payload}
-					}
-					if !yield(e, err) {
-						return
-					}
-				}
-			})
-		},
-	})
 }
 
 // PlanRecovery plans a forced recovery of the surveyed nodes. Survey every readable directory:
@@ -244,22 +121,7 @@ func PlanRecovery(surveys ...Survey) (*RecoveryPlan, error) {
 // wait until the topic is deleted.
 func ApplyRecovery(cfg Config, plan *RecoveryPlan) error {
 	cfg = cfg.withDefaults()
-	if err := plan.Check(); err != nil {
-		return err
-	}
-
-	offline := cfg.offlineStorage()
-	offline.Recover = true
-	store, err := storage.Open(offline)
-	if err != nil {
-		return withStartupOutcome(fmt.Errorf("stele: recover %s: %w", cfg.Dir, err))
-	}
-
-	r := &recovery{cfg: &cfg, store: store, plan: plan}
-	if err := errors.Join(r.apply(), store.Close()); err != nil {
-		return fmt.Errorf("stele: recover %s: %w", cfg.Dir, err)
-	}
-	return nil
+	return recovery.Apply(cfg.offlineStorage(), plan)
 }
 
 // Salvaged describes a partition in which [Salvage] has replaced records.
@@ -284,7 +146,7 @@ func Salvage(cfg Config) ([]Salvaged, error) {
 		store, err = storage.Open(cfg.offlineStorage())
 	}
 	if err != nil {
-		return nil, withStartupOutcome(fmt.Errorf("stele: salvage %s: %w", cfg.Dir, err))
+		return nil, startup.WithOutcome(fmt.Errorf("stele: salvage %s: %w", cfg.Dir, err))
 	}
 
 	all, err := topic.Salvage(store)
@@ -294,7 +156,7 @@ func Salvage(cfg Config) ([]Salvaged, error) {
 	return all, nil
 }
 
-// offlineStorage returns the configuration for changing a stopped node's directory.
+// offlineStorage returns the configuration for reading or changing a stopped node's directory.
 func (c *Config) offlineStorage() storage.Config {
 	return storage.Config{
 		FS:              c.FS,
@@ -307,192 +169,6 @@ func (c *Config) offlineStorage() storage.Config {
 	}
 }
 
-// recovery applies a plan to one directory, in the crash-safe order that package storage
-// documents.
-type recovery struct {
-	cfg   *Config
-	store *storage.Store
-	plan  *RecoveryPlan
-	node  *membership.PlannedNode
-	state membership.State
-}
-
-func (r *recovery) apply() error {
-	done, err := r.check()
-	if done || err != nil {
-		return err
-	}
-	frames, err := r.frames()
-	if err != nil {
-		return err
-	}
-
-	// Mark the directory before changing it, so that the node cannot be opened half recovered after a crash.
-	id := r.store.Identity()
-	id.Fenced = 0
-	id.Recovering = storage.Recovering{Epoch: r.plan.To, Plan: r.plan.ID}
-	if err := r.store.SetIdentity(id); err != nil {
-		return raftlog.Unknown(err)
-	}
-
-	if len(frames) > 0 {
-		if err := r.store.WriteRound(frames); err != nil {
-			return raftlog.Unknown(err)
-		}
-	}
-	if !r.node.GoesOn {
-		if err := r.discardMetadata(); err != nil {
-			return raftlog.Unknown(err)
-		}
-	}
-
-	// One write removes the mark and enters the new epoch.
-	id.Recovering = storage.Recovering{}
-	id.Epoch = r.plan.To
-	id.Genesis = r.plan.State(r.state, r.node).Encode()
-	if err := r.store.SetIdentity(id); err != nil {
-		return raftlog.Unknown(err)
-	}
-	return nil
-}
-
-// check verifies that the plan is for this directory. done reports that it has already been
-// applied.
-func (r *recovery) check() (done bool, err error) {
-	id := r.store.Identity()
-	mismatch := func(format string, args ...any) (bool, error) {
-		return false, &RecoveryError{Code: RefusedMismatch, Reason: fmt.Sprintf(format, args...)}
-	}
-	if r.state, err = membership.DecodeState(id.Genesis); err != nil {
-		return false, withStartupOutcome(err)
-	}
-
-	begun := id.Recovering
-	otherPlanBegun := begun.Epoch != 0 && id.Fenced == 0 && begun != (storage.Recovering{Epoch: r.plan.To, Plan: r.plan.ID})
-	applied := begun.Epoch == 0 && r.state.Recovered != nil && r.state.Recovered.Plan == r.plan.ID
-
-	r.node = r.plan.Of(id.Nonce)
-	switch {
-	case r.node == nil:
-		return mismatch("the plan does not include this directory of %q (nonce %v): the directory was not surveyed, or was wiped since; "+
-			"if its data is needed and the plan has not been applied anywhere, plan again with its survey", id.Name, id.Nonce)
-	case membership.ID(id.ClusterID) != r.plan.ClusterID || id.Node != r.node.Node:
-		return mismatch("the directory belongs to %v in cluster %v, the plan is for %v in cluster %v",
-			id.Node, id.ClusterID, r.node.Node, r.plan.ClusterID)
-	case otherPlanBegun:
-		return false, withStartupOutcome(id.Unfinished(r.cfg.Dir))
-	case applied:
-		return true, nil
-	case id.Epoch != r.plan.From:
-		return mismatch("the directory is in recovery epoch %d, the plan is for epoch %d", id.Epoch, r.plan.From)
-	}
-	return false, nil
-}
-
-// frames returns the journal frames that force a new raft configuration on replicas or detach them,
-// except those written by an interrupted earlier attempt.
-func (r *recovery) frames() ([]storage.Frame, error) {
-	var frames []storage.Frame
-	states := map[raftlog.ReplicaID]storage.ReplicaState{}
-	for _, st := range r.store.Replicas() {
-		states[st.Replica] = st
-	}
-
-	for _, f := range r.node.Forced {
-		st, ok := states[f.Replica]
-		end := raftlog.LogEndOf(st, 0)
-		asSurveyed := ok && st.Group == f.Group && !end.SetAside && end.Last == f.Last && end.LastTerm() == f.LastTerm
-		switch {
-		case ok && end.LastTerm() == f.Term:
-			continue // written by an earlier attempt
-		case !asSurveyed:
-			return nil, &RecoveryError{
-				Code: RefusedMismatch,
-				Reason: fmt.Sprintf(
-					"the log of %v of %v ends with entry %d of term %d, the survey says %d of term %d: "+
-						"the node has run or lost power since the survey; survey and plan again",
-					f.Replica, f.Group, end.Last, end.LastTerm(), f.Last, f.LastTerm),
-			}
-		}
-
-		var data [][]byte
-		if f.Group == raftlog.MetadataGroup {
-			command, err := r.plan.Command()
-			if err != nil {
-				return nil, err
-			}
-			data = append(data, command)
-		}
-		entries, err := raftlog.ForcedEntries(st, f.Term, data...)
-		if err != nil {
-			return nil, withStartupOutcome(err)
-		}
-		frames = append(frames, raftlog.ForcedFrame(st, entries))
-	}
-
-	for _, id := range r.node.SetAside {
-		if st, ok := states[id]; ok && st.Status == storage.ReplicaLive {
-			frames = append(frames, storage.Frame{Kind: storage.FrameSetAside, Group: st.Group, Replica: id})
-		}
-	}
-	return frames, nil
-}
-
-// discardMetadata quarantines the node's metadata, so that it receives the recovered metadata from
-// another node.
-func (r *recovery) discardMetadata() error {
-	for _, dir := range []string{metaDB(r.cfg), r.cfg.FS.PathJoin(r.store.Dir(), metastore.MetaLogDir)} {
-		_, err := r.cfg.FS.Stat(dir)
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return err
-		}
-		if err == nil {
-			reason := fmt.Sprintf("a forced recovery to epoch %d used the metadata of another node (plan %v)", r.plan.To, r.plan.ID)
-			return r.store.QuarantineDir(metaName, storage.Reason{
-				Kind: storage.ReasonRecovery,
-				Text: reason,
-				At:   clock.System().Now(),
-			})
-		}
-	}
-	return nil
-}
-
-// metaName is the metadata directory, relative to the data directory.
-const metaName = "meta"
-
-func metaDB(cfg *Config) string { return cfg.FS.PathJoin(cfg.Dir, metaName, "db") }
-
-// genesisOf returns the initial metadata of the node with the given name and directory nonce.
-func genesisOf(state membership.State, name string, nonce raftlog.Nonce) metastore.Genesis {
-	place, _ := state.Place(name, nonce)
-	g := metastore.Genesis{ClusterID: place.ClusterID, Epoch: place.Epoch}
-	f := state.Adopted
-	if f == nil {
-		return g
-	}
-
-	if state.Recovered != nil {
-		node, _ := f.Node(name, nonce)
-		if place.Replica != raftlog.ReplicaID(node) {
-			return g // a recovery discarded its metadata
-		}
-		g.Epoch = 0
-		g.Recovered = place.Epoch
-	}
-
-	for i, m := range f.Members {
-		g.Members = append(g.Members, metastore.Member{
-			Node:    raftlog.NodeID(i + 1),
-			Name:    m.Name,
-			Nonce:   m.Nonce,
-			Replica: raftlog.ReplicaID(i + 1),
-			Addr:    m.Addr,
-		})
-	}
-	return g
-}
-
 // EndHold resumes the garbage collection that a forced recovery suspended, so that detached and
 // quarantined data may be removed. Call it once that data is no longer needed. epoch is the newest
 // recovery that the operator has reviewed, from Cluster.Recoveries. Later recoveries keep it
@@ -503,15 +179,6 @@ func (n *Node) EndHold(ctx context.Context, epoch uint64) error {
 		return err
 	}
 	return p.meta.EndHold(ctx, epoch)
-}
-
-// membersOf returns the survivors of a recovery, for a node without metadata.
-func membersOf(r *membership.Recovered) []metastore.Member {
-	var members []metastore.Member
-	for _, m := range r.Members {
-		members = append(members, metastore.Member{Node: m.Node, Name: m.Name, Replica: m.Replica, Addr: m.Addr})
-	}
-	return members
 }
 
 // EpochFencedError reports that the cluster has moved to a newer recovery epoch than this

@@ -3,9 +3,18 @@ package stele
 import (
 	"context"
 	"errors"
+	"fmt"
+	"strings"
 	"time"
 
 	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/node/crashes"
+	"github.com/stelelog/stele/internal/node/departure"
+	"github.com/stelelog/stele/internal/node/disposal"
+	"github.com/stelelog/stele/internal/node/insync"
+	"github.com/stelelog/stele/raftlog"
 )
 
 // closeTimeout is the time that Shutdown gives Close. With default settings, the leadership
@@ -51,6 +60,170 @@ func withoutEarlierCancel(ctx context.Context) (context.Context, context.CancelF
 	return context.WithCancel(context.WithoutCancel(ctx))
 }
 
+// A StopPlan describes what would lose its quorum of caught-up replicas if a node stopped now.
+type StopPlan struct {
+	Name string
+	Node NodeID
+	// Metadata reports whether the metadata group would lose its quorum.
+	Metadata bool
+	// Partitions lists the node's partitions that would lose their quorum, including the
+	// internal ones of consumer groups and transactions. A partition with one or two replicas
+	// always would.
+	Partitions []TopicPartition
+}
+
+// Safe reports whether the node can stop without taking anything offline.
+func (p StopPlan) Safe() bool { return !p.Metadata && len(p.Partitions) == 0 }
+
+// String summarizes the plan in a sentence.
+func (p StopPlan) String() string {
+	var offline []string
+	if p.Metadata {
+		offline = append(offline, "the metadata")
+	}
+	if len(p.Partitions) > 0 {
+		offline = append(offline, fmt.Sprintf("%d partition(s) (%s)", len(p.Partitions), departure.FormatPartitions(p.Partitions)))
+	}
+
+	if p.Safe() {
+		return p.Name + " can stop"
+	}
+	return fmt.Sprintf("stopping %s would leave %s without a caught-up majority", p.Name, strings.Join(offline, " and "))
+}
+
+// PlanStop reports whether the named node, which may be this one, can stop now, and what it
+// would take offline. It queries all members, and counts one that is stopping, is not ready or does
+// not respond as down. Before it reports that stopping is unsafe, it gives replicas at least two
+// election timeouts to catch up. PlanStop reserves nothing: callers must take turns to stop
+// nodes, or use [Node.WaitToStop].
+//
+// The error is a *NoMemberError, or has the outcome Retry, as when the metadata has no leader.
+// Do not stop the node after an error.
+func (n *Node) PlanStop(ctx context.Context, name string) (StopPlan, error) {
+	p, m, err := n.findMember(ctx, "Node.PlanStop", name)
+	if err != nil {
+		return StopPlan{}, err
+	}
+
+	var outage insync.Outage
+	err = n.whileOpen(ctx, p, func(ctx context.Context) (err error) {
+		if outage, err = insync.PlanStop(ctx, p.view(), m.Node, n.statusSource(), n.catchUpTime()); err != nil {
+			return raftlog.Retry(fmt.Errorf("stele: plan the stop of %s: %w", name, err))
+		}
+		return nil
+	})
+	if err != nil {
+		return StopPlan{}, err
+	}
+	return stopPlan(m.Name, m.Node, outage), nil
+}
+
+func stopPlan(name string, node NodeID, outage insync.Outage) StopPlan {
+	plan := StopPlan{Name: name, Node: node, Metadata: outage.Metadata}
+	for _, at := range outage.Partitions {
+		plan.Partitions = append(plan.Partitions, TopicPartition{Topic: at.Topic.Name, Partition: at.Index})
+	}
+	return plan
+}
+
+// WaitToStop waits until this node can stop without costing the metadata or a partition its
+// caught-up majority. The node serves meanwhile. Call it on SIGTERM, before Close, if the
+// orchestrator may stop one node while another is down. Nodes that wait at the same time take
+// turns. Once it has returned nil the others no longer count on this node, so it must be closed.
+//
+// It does not wait for what waiting cannot save: a group with one or two voters, a group that
+// has already lost its majority, or a cluster in which all running members wait to stop. It needs
+// no quorum, and returns nil at once on a client and on a node that has not joined, has failed or
+// is closed.
+//
+// It logs once a minute what a stop would take offline. If ctx ends first, the error says so too,
+// and has the outcome Retry.
+//
+// With Config.Disposable, a member instead hands over what other members can take, and decommissions
+// itself once three would stay, or as many as a topic has replicas. WaitToStop then returns nil only when the node
+// has been removed and nothing depends on its disk. If ctx ends or the node fails first, the error
+// says what is left and has the outcome Unknown: the hand-over goes on until the node is closed,
+// and a restart with the same directory cancels it.
+//
+// A node that is made disposable, and stopped before it has delivered its earlier Accept backlog,
+// leaves as if an operator had decommissioned it.
+func (n *Node) WaitToStop(ctx context.Context) error {
+	if err := checkContext(ctx, "Node.WaitToStop"); err != nil {
+		return err
+	}
+	p := n.parts.Load()
+	switch {
+	case n.client != nil:
+		return nil
+	case n.cfg.Disposable && n.ids().Node != 0: // its disk can hold replicas before its components are open
+		return n.handOver(ctx)
+	case p == nil || n.ended() != nil:
+		return nil
+	}
+
+	err := n.whileOpen(ctx, p, func(ctx context.Context) error {
+		source := n.statusSource()
+		why := "the other members have not been checked yet"
+		warnAt := clock.System().Now().Add(2 * n.catchUpTime())
+		err := n.turn.Wait(ctx, p.view, source, n.catchUpTime(), func(cost insync.Outage) {
+			why = stopPlan(n.Name(), source.Node, cost).String()
+			if now := clock.System().Now(); now.After(warnAt) {
+				warnAt = now.Add(time.Minute)
+				n.cfg.Logger.Warn("waiting to stop", zap.String("reason", why))
+			}
+		})
+		if err != nil {
+			return raftlog.Retry(fmt.Errorf("stele: %s: %w", why, err))
+		}
+		return nil
+	})
+
+	if n.ended() != nil {
+		return nil // a node that has closed or failed meanwhile is part of no majority
+	}
+	return err
+}
+
+// announceStop makes the cluster evacuate a disposable node, which stays a member until handOver.
+func (n *Node) announceStop() { n.stopping.Store(n.cfg.Disposable) }
+
+// handOver is WaitToStop for a disposable member. It returns nil only once the node has been removed.
+func (n *Node) handOver(ctx context.Context) error {
+	n.announceStop()
+
+	return disposal.HandOver{
+		Name:     n.Name(),
+		Problems: n.problems,
+		Logger:   n.log,
+		Changed:  n.changed,
+		Ended:    n.ended,
+		Removed:  n.wasRemoved,
+		Depart:   n.requestDeparture,
+	}.Wait(ctx)
+}
+
+// requestDeparture tells the agent to leave. It describes how far the decommission is, or why it has not begun.
+func (n *Node) requestDeparture() (state string, begun bool) {
+	p := n.parts.Load()
+	if p == nil {
+		return n.notMemberReason(), false
+	}
+	p.disposal.Stop()
+
+	if self, ok := p.meta.Member(n.ids().Node); ok && self.Liveness.Draining() {
+		at, err := p.progress(self)
+		if err != nil {
+			return "it is draining: " + err.Error(), true
+		}
+		return at.String(), true
+	}
+
+	if err := p.disposal.Obstacle(); err != nil {
+		return err.Error(), false
+	}
+	return "the cluster has not confirmed its departure", false
+}
+
 // warnOfSkippedHandOver logs what a disposable member still holds when it is closed.
 func (n *Node) warnOfSkippedHandOver() {
 	self := n.ids().Node
@@ -71,4 +244,106 @@ func (n *Node) warnOfSkippedHandOver() {
 	}
 	n.log.Warn("closing a disposable member that has not handed over; keep its disk if you can, "+
 		"and stop such members with Node.Shutdown or -stop-wait", held...)
+}
+
+// Close shuts the node down gracefully. It tries once to transfer each leadership, flushes
+// pending writes and releases all resources. Calls in progress fail with ErrClosed. Close waits
+// for a hung disk sync even after ctx ends, because the directory must stay locked until the
+// sync returns.
+//
+// Prefer [Node.Shutdown] for a member of a cluster. Close does not check that the others can spare the
+// node, and transfers no leadership if ctx has ended. A disposable member logs what it leaves behind.
+//
+// Close waits for host code only until ctx ends, and then returns an error that matches
+// ctx.Err(). If an Events function or ProduceAsync callback is blocked, the node is closed
+// regardless; both may call Close themselves. If other host code is blocked, such as the logger
+// or Trace, shutdown continues in the background and the directory stays locked until that code
+// returns.
+//
+// Close is idempotent. A later call waits again and returns the result of the
+// shutdown; after Abort it does nothing.
+//
+// Close gives up within about 250 ms of the end of ctx. It always waits for the callbacks of ServerTLS
+// and ClientTLS, for at most 100 ms for a connection, and never for Validate or the Propagator. Abort
+// waits for blocked host code without a limit, except for connections.
+func (n *Node) Close(ctx context.Context) error {
+	if err := checkContext(ctx, "Node.Close"); err != nil {
+		return err
+	}
+
+	n.orderly.Store(true)
+	n.beginShutdown(func(p *parts) error { return p.host.Close(ctx) })
+	if err := n.guard.Wait(ctx, n.closed); err != nil {
+		return raftlog.Retry(fmt.Errorf("stele: the node is still closing: %w", err))
+	}
+	return errors.Join(n.result, n.awaitCallbacks(ctx))
+}
+
+// Abort stops the node like a crash, without transferring leadership or flushing. It returns
+// when the node has stopped. It is idempotent, and interrupts a Close in progress.
+func (n *Node) Abort() {
+	abort := func(p *parts) error { p.host.Abort(); return nil }
+	if p := n.parts.Load(); p != nil && p.host != nil && n.isClosed() {
+		_ = abort(p) // interrupts the leadership transfers of a running Close
+	}
+
+	n.beginShutdown(abort)
+	<-n.closed
+	_ = n.awaitCallbacks(context.Background())
+}
+
+// awaitCallbacks waits, after shutdown, for the Events functions and ProduceAsync callbacks
+// that still run. Called from an Events function, it does not wait: a ProduceAsync callback
+// that also closes the node would be waiting for that function.
+func (n *Node) awaitCallbacks(ctx context.Context) (err error) {
+	if p := n.parts.Load(); p != nil && !n.events.Inside() {
+		err = p.topics.Shutdown(ctx)
+	}
+	return errors.Join(err, n.events.Wait(ctx))
+}
+
+// beginShutdown starts the shutdown, once. n.closed is closed when it is complete.
+func (n *Node) beginShutdown(endHost func(*parts) error) {
+	n.mu.Lock()
+	first := !n.mu.closed
+	n.mu.closed = true
+	n.mu.Unlock()
+
+	if first {
+		go func() {
+			defer close(n.closed)
+			n.result = n.shutdown(endHost)
+		}()
+	}
+}
+
+// shutdown stops the node and releases its resources. endHost closes or aborts the raft host.
+func (n *Node) shutdown(endHost func(*parts) error) error {
+	// Wait for the background tasks first: bootstrapOrJoin may still be opening components.
+	n.cancel()
+	n.running.Wait()
+	n.signalChange()
+	n.unregisterMetrics()
+	if n.orderly.Load() {
+		n.warnOfSkippedHandOver()
+	}
+
+	var errs []error
+	if p := n.parts.Load(); p != nil {
+		if p.host != nil {
+			errs = append(errs, endHost(p))
+		}
+		_ = p.topics.Shutdown(n.ctx) // n.ctx has ended, so this does not wait; awaitCallbacks does
+		errs = append(errs, n.net.Close(), p.meta.Close())
+	} else {
+		errs = append(errs, n.net.Close())
+	}
+
+	if n.store != nil {
+		if n.orderly.Load() {
+			_ = crashes.Stop(n.cfg.FS, n.store.Dir()) // at worst, this stop counts as a crash
+		}
+		errs = append(errs, n.store.Close())
+	}
+	return errors.Join(errs...)
 }

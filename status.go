@@ -2,9 +2,12 @@ package stele
 
 import (
 	"context"
+	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/node/diskwatch"
 	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
@@ -170,4 +173,61 @@ func (p *parts) lostPartitions() (all []TopicPartition) {
 		}
 	}
 	return all
+}
+
+// DiskStatus describes a node's disk.
+type DiskStatus struct {
+	Free    int64 // available bytes in the file system; 0 before the first check
+	Ballast int64 // bytes of the reserve that are preallocated and can be released
+	Reserve int64 // Config.DiskReserve, or 0 if disabled
+	// Full reports that Free plus Ballast is below Reserve. The node then rejects writes and
+	// new topics with a *DiskFullError. Reads and elections continue, and so does replication
+	// until 3/8 of the reserve is left, or 3/4 of a default ballast that is still growing. Full
+	// clears automatically at 9/8 of Reserve.
+	Full bool
+	// Stalled is how long a file operation has been blocked, in the disk or by a lack of file
+	// descriptors or space. It is 0 up to Config.DiskStallTimeout, and outside the journal for at least
+	// 8 s. A stalled node gives up its leaderships and is not ready. It recovers automatically.
+	Stalled time.Duration
+	// Err is the error of the last check of the free space. If it is not nil, Free is stale.
+	Err error
+}
+
+// diskStatus combines the last space check with the current stall time.
+func (n *Node) diskStatus() (s DiskStatus) {
+	if sp := n.disk.Space(); sp != nil {
+		s = DiskStatus{Free: sp.Free, Ballast: sp.Ballast, Reserve: sp.Reserve, Full: sp.Low}
+	}
+	s.Err = n.disk.Err()
+	if p := n.parts.Load(); p != nil && p.host != nil {
+		s.Stalled = p.host.Stalled()
+	}
+	return s
+}
+
+// diskImpairment returns the disk health that the node reports to its peers.
+func (n *Node) diskImpairment() metastore.Impairment {
+	disk := n.diskStatus()
+	p := n.parts.Load()
+	switch {
+	case disk.Full:
+		return metastore.DiskFull
+	case disk.Stalled > 0, p != nil && p.failure() != nil:
+		return metastore.DiskFailing
+	}
+	return metastore.NotImpaired
+}
+
+func (n *Node) watchDisk() {
+	n.disk.Run(n.ctx, diskwatch.Config{
+		Store:    n.store,
+		Logger:   n.log,
+		OnChange: n.signalChange,
+		Host: func() *raftlog.Host {
+			if p := n.parts.Load(); p != nil {
+				return p.host
+			}
+			return nil
+		},
+	})
 }

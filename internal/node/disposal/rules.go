@@ -5,7 +5,7 @@
 // before its successor exists, and three voters remain. Every decision is committed with
 // metastore.Store.ChangeMember, which fails if another node has decided meanwhile.
 //
-// Each member runs one [Agent], on one goroutine.
+// Each member runs one [Agent], on one goroutine. A member that stops waits for its removal with a [HandOver].
 package disposal
 
 import (

@@ -5,6 +5,7 @@ import (
 	"go/parser"
 	"go/token"
 	"io/fs"
+	"maps"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -103,6 +104,7 @@ var removers = map[string]string{
 	"storage/stage.go":         "an abandoned staged log",
 	"storage/stage_resume.go":  "the part of a staged log that is copied again, or that its sender has trimmed",
 
+	"internal/node/crashes/crashes.go":          "the marker of a running node",
 	"topic/admin/cli/backup.go":                 "a partial archive",
 	"topic/admin/cli/quarantine_offline.go":     "a quarantined directory of a stopped node, named in full by an operator",
 	"topic/archive/dir.go":                      "objects of an archive, and their partial files",
@@ -124,7 +126,7 @@ func isList(x ast.Expr) bool {
 // Property: X1
 func TestWhoRemoves(t *testing.T) {
 	root := filepath.Join("..", "..", "..")
-	for pkg := range allowed {
+	for _, pkg := range append(slices.Collect(maps.Keys(allowed)), "internal/node", "internal/fsync") {
 		for _, file := range sources(t, root, pkg) {
 			rel, _ := filepath.Rel(root, file)
 			if _, may := removers[filepath.ToSlash(rel)]; may {

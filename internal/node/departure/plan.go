@@ -1,0 +1,138 @@
+package departure
+
+import (
+	"fmt"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/membership"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/record"
+)
+
+// A Planner caches the move plans of draining nodes until the metadata changes. The leader needs a
+// plan every second, and computing one for 100,000 partitions takes much of that. The zero value
+// is valid, and safe for concurrent use.
+type Planner struct {
+	mu struct {
+		sync.Mutex
+		plans map[raftlog.NodeID]Plan // at most maxPlans
+	}
+}
+
+// A Plan holds the moves that empty a node.
+type Plan struct {
+	topic.Plan
+	noMajority []record.TopicPartition // the node's partitions without a live majority
+	changes    uint64                  // the metadata's change counter
+	made       time.Time
+	took       time.Duration
+}
+
+const maxPlans = 32
+
+// planShare limits the time spent on planning: a stale plan is recomputed only once its age is
+// planShare times its computation time.
+const planShare = 20
+
+// Plan returns the plan for moving replicas off a node. The caller must not modify it. Unless
+// fresh is set, the plan may be stale, so that planning uses at most 1/planShare of the time.
+func (p *Planner) Plan(meta *metastore.Store, node raftlog.NodeID, fresh bool) Plan {
+	changes, _ := meta.Watch() // read first, so that the plan is at least this recent
+	d := &p.mu
+	d.Lock()
+	defer d.Unlock()
+
+	now := clock.System().Now()
+	if last, ok := d.plans[node]; ok {
+		current := last.changes == changes
+		recentEnough := !fresh && now.Sub(last.made) < planShare*last.took
+		if current || recentEnough {
+			return last
+		}
+	}
+
+	if len(d.plans) >= maxPlans || d.plans == nil {
+		d.plans = map[raftlog.NodeID]Plan{}
+	}
+
+	members := meta.Members()
+	topics := meta.Topics()
+	plan := Plan{
+		Plan:       topic.PlannedDrain(members, topics, node),
+		noMajority: withoutMajority(members, topics, node),
+		changes:    changes,
+	}
+	plan.made = clock.System().Now()
+	plan.took = plan.made.Sub(now)
+	d.plans[node] = plan
+	return plan
+}
+
+// withoutMajority returns the partitions on node that cannot be moved because they have no majority of
+// live replicas.
+func withoutMajority(members []metastore.Member, topics []metastore.Topic, node raftlog.NodeID) (partitions []record.TopicPartition) {
+	alive := map[raftlog.NodeID]bool{}
+	for i := range members {
+		alive[members[i].Node] = !members[i].Liveness.Down()
+	}
+
+	for _, t := range topics {
+		for i, part := range t.Partitions {
+			here := false
+			live := 0
+			for _, a := range part.Replicas {
+				here = here || a.Node == node
+				if alive[a.Node] {
+					live++
+				}
+			}
+			if here && live <= len(part.Replicas)/2 {
+				partitions = append(partitions, record.TopicPartition{Topic: t.Name, Partition: uint32(i)})
+			}
+		}
+	}
+	return partitions
+}
+
+// Block returns an obstacle if replicas in plan cannot be moved or have no target.
+func (plan Plan) Block() (membership.Block, bool) {
+	if len(plan.noMajority) > 0 {
+		return membership.Block{
+			Code: membership.BlockMajority,
+			Reason: fmt.Sprintf(
+				"%d partitions cannot be moved because they have no majority of live replicas (%s): "+
+					"restart their nodes, or see PlanRecovery if those are permanently lost",
+				len(plan.noMajority), FormatPartitions(plan.noMajority)),
+		}, true
+	}
+
+	var replicas []record.TopicPartition
+	for _, r := range plan.Blocked {
+		replicas = append(replicas, r.TopicPartition)
+	}
+	return membership.Block{
+		Code: membership.BlockReplicas,
+		Reason: fmt.Sprintf(
+			"%d partition replicas have nowhere to go, because every other available node already has a replica of the partition (%s): add a node",
+			len(replicas), FormatPartitions(replicas)),
+	}, len(replicas) > 0
+}
+
+// FormatPartitions formats the first three partitions.
+func FormatPartitions(partitions []record.TopicPartition) string {
+	const named = 3
+	var names []string
+	for i, at := range partitions {
+		if i == named {
+			names = append(names, "...")
+			break
+		}
+		names = append(names, at.String())
+	}
+	return strings.Join(names, ", ")
+}

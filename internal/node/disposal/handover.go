@@ -1,0 +1,65 @@
+package disposal
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/raftlog"
+)
+
+// handOverPoll is how often a stopping disposable node looks at its progress.
+const handOverPoll = time.Second
+
+// HandOver follows the departure of a disposable member that is stopping.
+type HandOver struct {
+	Name     string
+	Problems *problem.List
+	Logger   *zap.Logger
+
+	Changed func() <-chan struct{} // returns a channel that is closed when Ended or Removed may have changed
+	Ended   func() error           // returns nil unless the node is closed, removed or failed
+	Removed func() bool
+	// Depart requests the departure, and may be repeated. It describes how far the decommission is, or
+	// why it has not begun.
+	Depart func() (state string, begun bool)
+}
+
+// Wait returns nil once the node has been removed. If ctx or the node ends first, the error says what
+// is left and has the outcome Unknown.
+func (h HandOver) Wait(ctx context.Context) error {
+	waiting := h.Problems.Track(problem.StopWaiting)
+	defer waiting.End()
+	warnAt := clock.System().Now().Add(problem.StopWaiting.After)
+
+	for {
+		changed := h.Changed()
+		ended := errors.Join(h.Ended(), ctx.Err()) // read first, because a removal also ends the node
+		if h.Removed() {
+			return nil
+		}
+
+		state, begun := h.Depart()
+		if ended != nil {
+			h.Logger.Error("the node has not finished its hand-over; keep its disk if you can", zap.String("state", state))
+			return raftlog.Unknown(fmt.Errorf("stele: the hand-over of %s has not finished: %s: %w", h.Name, state, ended))
+		}
+
+		if begun {
+			waiting.End() // the leader reports a decommission that is stuck
+		} else {
+			waiting.Fail(problem.Subject{Node: h.Name}, errors.New(state))
+		}
+		if now := clock.System().Now(); now.After(warnAt) {
+			warnAt = now.Add(time.Minute)
+			h.Logger.Warn("waiting to stop", zap.String("reason", state))
+		}
+
+		_ = clock.Sleep(ctx, clock.System(), handOverPoll, changed) // the next round sees that ctx has ended
+	}
+}

@@ -1,0 +1,64 @@
+package stele
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/stelelog/stele/topic/txn"
+)
+
+// Types for transactions. Package [txn] documents their fields and methods.
+type (
+	// Transactor commits transactions, one at a time; see [Node.NewTransactor]. It is safe for
+	// concurrent use.
+	//
+	// Methods: [txn.Transactor.Begin], [txn.Transactor.Close], [txn.Transactor.Run].
+	Transactor = txn.Transactor
+	// TransactorConfig configures a Transactor. Both fields are optional. Name fences earlier
+	// transactors of the same name. Consumer is the consumer whose offsets the transactions
+	// commit.
+	TransactorConfig = txn.Config
+	// Tx is a transaction. It is not safe for concurrent use.
+	//
+	// Methods: [txn.Tx.Abort], [txn.Tx.Commit], [txn.Tx.Consumed], [txn.Tx.Produce],
+	// [txn.Tx.ProduceTo], [txn.Tx.Wait].
+	Tx = txn.Tx
+	// TransformFunc is func(ctx, *Tx, ConsumerRecord) error; see [Node.Transform].
+	TransformFunc = txn.Func
+)
+
+// MaxTxSize bounds a transaction, in bytes. Each record counts its Size plus 40.
+const MaxTxSize = txn.MaxSize
+
+var (
+	// ErrTransactorFenced reports that a transactor was replaced and can no longer commit.
+	ErrTransactorFenced = txn.ErrFenced
+	// ErrTxDone refuses to use a transaction after Commit or Abort.
+	ErrTxDone = txn.ErrDone
+	// ErrBacklogFull reports that too many records await delivery. Nothing was written,
+	// and the outcome is Retry.
+	ErrBacklogFull = txn.ErrBacklogFull
+)
+
+// NewTransactor opens a transactor, whose transactions write to several topics and
+// partitions, and commit a consumer's offsets, atomically. It must be closed; ctx bounds
+// only the call. Transactions need cluster version 4.
+//
+// Errors include *InvalidError.
+func (n *Node) NewTransactor(ctx context.Context, cfg TransactorConfig) (*Transactor, error) {
+	return request(ctx, n, "Node.NewTransactor", func(p *parts) (*Transactor, error) { return p.txns.NewTransactor(ctx, cfg) })
+}
+
+// Transform joins a consumer group and calls f for each record. What f produces to its
+// transaction is written exactly once, across crashes and rebalances, although f may be
+// called again for the same record. Run Transform on several nodes to share the work.
+//
+// It leaves the group and returns an error when ctx ends, f fails or the node closes.
+// See [txn.Transactor.Run] and [Node.NewConsumer] for the errors.
+//
+// After a ProcessTimeout the partitions have moved, so the next owner also repeats the records since
+// the last commit.
+func (n *Node) Transform(ctx context.Context, cfg ConsumerConfig, f TransformFunc) error {
+	cfg.Name = cmp.Or(cfg.Name, n.cfg.Name)
+	return n.perform(ctx, "Node.Transform", func(p *parts) error { return p.txns.Transform(ctx, cfg, f) })
+}
