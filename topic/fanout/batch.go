@@ -8,6 +8,7 @@ import (
 	"github.com/stelelog/stele/topic"
 	entry "github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/clustertime"
+	"github.com/stelelog/stele/topic/internal/machine/fanstate"
 )
 
 // batchMargin exceeds a batch's header and clause plus one record's framing, in bytes.
@@ -44,8 +45,12 @@ func (s *sender) read(from, end storage.Offset, maxBytes int) (batch, error) {
 		return batch{}, err
 	}
 
-	at := moment{time.UnixMilli(now.Cutoff(s.link.Delay)).Add(s.link.Delay), clock.System().Now(), end}
-	if wait := s.schedule.wait(source.BaseOffset(), source.Stamp(), at); wait > 0 {
+	at := fanstate.Moment{
+		Wall:      time.UnixMilli(now.Cutoff(s.link.Delay)).Add(s.link.Delay),
+		Monotonic: clock.System().Now(),
+		End:       end,
+	}
+	if wait := s.schedule.Wait(source.BaseOffset(), source.Stamp(), at); wait > 0 {
 		s.readBytes = minRead
 		return batch{wait: wait}, nil
 	}
@@ -64,7 +69,7 @@ func (s *sender) read(from, end storage.Offset, maxBytes int) (batch, error) {
 		if source, rest, err = topic.ReadBatch(rest); err != nil {
 			return batch{}, err
 		}
-		if s.schedule.wait(source.BaseOffset(), source.Stamp(), at) > 0 {
+		if s.schedule.Wait(source.BaseOffset(), source.Stamp(), at) > 0 {
 			break
 		}
 		next, whole = e.add(source, next, limit)

@@ -21,7 +21,7 @@ type sender struct {
 	*server
 	link     metastore.Attachment
 	anchor   ext.Mark
-	schedule schedule
+	schedule fanstate.Schedule
 
 	stored    *fanstate.Position // by the child; nil if unknown
 	readBytes int                // follows the size of the last batch
@@ -32,7 +32,7 @@ func (s *server) newSender(a metastore.Attachment, anchor ext.Mark) *sender {
 		server:    s,
 		link:      a,
 		anchor:    anchor,
-		schedule:  schedule{delay: a.Delay},
+		schedule:  fanstate.Schedule{Delay: a.Delay},
 		readBytes: minRead,
 	}
 }

@@ -82,11 +82,11 @@ type Reader struct {
 	lifetime context.Context
 	close    context.CancelCauseFunc
 
-	topics   []*progress
-	streams  map[*fetch.Stream]*progress // not finished
-	metadata <-chan struct{}             // closed when partitions may have been added
-	lost     error                       // reported after all other partitions
-	appended time.Time                   // of the last record yielded
+	topics   []*fetch.Progress
+	streams  map[*fetch.Stream]*fetch.Progress // not finished
+	metadata <-chan struct{}                   // closed when partitions may have been added
+	lost     error                             // reported after all other partitions
+	appended time.Time                         // of the last record yielded
 }
 
 // NewReader opens a Reader, which must be closed. ctx bounds only the call.
@@ -101,11 +101,11 @@ func NewReader(ctx context.Context, m *topic.Manager, cfg Config) (*Reader, erro
 	if err != nil {
 		return nil, err
 	}
-	if saved != nil && !slices.ContainsFunc(saved, func(p *progress) bool { return slices.Contains(cfg.Topics, p.name) }) {
-		return nil, cfg.Cursor.invalid(fmt.Sprintf("a cursor of one of Topics, not of %.80q", saved[0].name))
+	if saved != nil && !slices.ContainsFunc(saved, func(p *fetch.Progress) bool { return slices.Contains(cfg.Topics, p.Name) }) {
+		return nil, cfg.Cursor.invalid(fmt.Sprintf("a cursor of one of Topics, not of %.80q", saved[0].Name))
 	}
 
-	r := &Reader{cfg: cfg, source: m.Internals(), streams: map[*fetch.Stream]*progress{}}
+	r := &Reader{cfg: cfg, source: m.Internals(), streams: map[*fetch.Stream]*fetch.Progress{}}
 	if !cfg.StopAtEnd {
 		_, r.metadata = r.source.Env().Meta.Watch()
 	}
@@ -133,17 +133,21 @@ func NewReader(ctx context.Context, m *topic.Manager, cfg Config) (*Reader, erro
 }
 
 // locate returns the first position in t.
-func (r *Reader) locate(ctx context.Context, t *metastore.Topic, saved []*progress) (*progress, error) {
-	p := &progress{t.Name, t.Incarnation, slices.Repeat([]ext.Position{ext.Oldest()}, len(t.Partitions))}
-	if i := slices.IndexFunc(saved, func(s *progress) bool { return s.name == t.Name }); i >= 0 {
-		if saved[i].incarnation != t.Incarnation {
-			return nil, &StaleCursorError{Topic: t.Name, Cursor: saved[i].incarnation, Current: t.Incarnation}
+func (r *Reader) locate(ctx context.Context, t *metastore.Topic, saved []*fetch.Progress) (*fetch.Progress, error) {
+	p := &fetch.Progress{
+		Name:        t.Name,
+		Incarnation: t.Incarnation,
+		Positions:   slices.Repeat([]ext.Position{ext.Oldest()}, len(t.Partitions)),
+	}
+	if i := slices.IndexFunc(saved, func(s *fetch.Progress) bool { return s.Name == t.Name }); i >= 0 {
+		if saved[i].Incarnation != t.Incarnation {
+			return nil, &StaleCursorError{Topic: t.Name, Cursor: saved[i].Incarnation, Current: t.Incarnation}
 		}
-		copy(p.positions, saved[i].positions)
+		copy(p.Positions, saved[i].Positions)
 		return p, nil
 	}
-	return p, fetch.Each(ctx, len(p.positions), func(ctx context.Context, i int) (err error) {
-		p.positions[i], err = fetch.Locate(ctx, r.source, t, uint32(i), r.cfg.Start)
+	return p, fetch.Each(ctx, len(p.Positions), func(ctx context.Context, i int) (err error) {
+		p.Positions[i], err = fetch.Locate(ctx, r.source, t, uint32(i), r.cfg.Start)
 		return err
 	})
 }
@@ -157,7 +161,7 @@ func (r *Reader) startAll(ctx context.Context, topics []metastore.Topic) {
 	var bounded func()
 	if r.cfg.StopAtEnd {
 		for _, p := range r.topics {
-			unknown.Add(int64(len(p.positions)))
+			unknown.Add(int64(len(p.Positions)))
 		}
 		bounded = func() {
 			if unknown.Add(-1) == 0 {
@@ -167,7 +171,7 @@ func (r *Reader) startAll(ctx context.Context, topics []metastore.Topic) {
 	}
 
 	for i, p := range r.topics {
-		for index := range p.positions {
+		for index := range p.Positions {
 			r.start(p, &topics[i], index, bounded)
 		}
 	}
@@ -176,11 +180,11 @@ func (r *Reader) startAll(ctx context.Context, topics []metastore.Topic) {
 	}
 }
 
-func (r *Reader) start(p *progress, t *metastore.Topic, index int, bounded func()) {
+func (r *Reader) start(p *fetch.Progress, t *metastore.Topic, index int, bounded func()) {
 	s := &fetch.Stream{
 		Topic:       t,
 		Index:       uint32(index),
-		From:        p.positions[index],
+		From:        p.Positions[index],
 		SkipRemoved: r.cfg.SkipRemoved,
 		Bounded:     bounded,
 	}
@@ -192,14 +196,14 @@ func (r *Reader) start(p *progress, t *metastore.Topic, index int, bounded func(
 func (r *Reader) startAdded() {
 	meta := r.source.Env().Meta
 	if len(r.topics) == 1 {
-		r.metadata = meta.WatchTopic(r.topics[0].incarnation)
+		r.metadata = meta.WatchTopic(r.topics[0].Incarnation)
 	} else {
 		_, r.metadata = meta.Watch()
 	}
 	for _, p := range r.topics {
-		t, _ := meta.TopicByIncarnation(p.incarnation) // the streams report a deletion
-		for index := len(p.positions); index < len(t.Partitions); index++ {
-			p.positions = append(p.positions, ext.Oldest())
+		t, _ := meta.TopicByIncarnation(p.Incarnation) // the streams report a deletion
+		for index := len(p.Positions); index < len(t.Partitions); index++ {
+			p.Positions = append(p.Positions, ext.Oldest())
 			r.start(p, &t, index, nil)
 		}
 	}
@@ -227,7 +231,7 @@ func (r *Reader) Records(ctx context.Context) iter.Seq2[Record, error] {
 			step, ok := r.fetcher.Next(&record.Record)
 			switch s := step.Stream; {
 			case step.IsRecord:
-				r.streams[s].positions[s.Index] = step.At
+				r.streams[s].Positions[s.Index] = step.At
 				r.appended = time.UnixMilli(step.Stamp)
 				record.Topic = s.Topic.Name
 				record.Partition = s.Index
@@ -274,7 +278,7 @@ func (r *Reader) advance(c fetch.Step) {
 	case c.Last:
 		delete(r.streams, c.Stream)
 	default:
-		r.streams[c.Stream].positions[c.Stream.Index] = c.At
+		r.streams[c.Stream].Positions[c.Stream.Index] = c.At
 	}
 }
 
@@ -303,7 +307,7 @@ func (r *Reader) AppendTime() time.Time { return r.appended }
 
 // Cursor returns the position after the last record yielded. It may be called inside
 // the loop, after an error and after Close.
-func (r *Reader) Cursor() Cursor { return formatCursor(r.topics) }
+func (r *Reader) Cursor() Cursor { return Cursor(fetch.FormatCursor(r.topics)) }
 
 // Close releases the reader and interrupts Records. It is idempotent.
 func (r *Reader) Close() { r.close(nil) }

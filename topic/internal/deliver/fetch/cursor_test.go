@@ -1,4 +1,4 @@
-package scan
+package fetch
 
 import (
 	"encoding/base64"
@@ -10,27 +10,26 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/codec"
-	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
 )
 
 func TestCursorFormat(t *testing.T) {
-	topics := []*progress{
+	topics := []*Progress{
 		{"a", storage.Incarnation{1}, []ext.Position{ext.Oldest(), {Mark: ext.Mark{Epoch: 2, Offset: 300}, Guard: 7}}},
 		{"b", storage.Incarnation{2}, []ext.Position{{}}},
 	}
 	text, err := os.ReadFile("testdata/cursor-v1.golden")
 	require.NoError(t, err)
-	golden := Cursor(strings.TrimSpace(string(text)))
-	require.Equal(t, golden, formatCursor(topics))
-	got, err := parseCursor(golden)
+	golden := strings.TrimSpace(string(text))
+	require.Equal(t, golden, FormatCursor(topics))
+	got, err := ParseCursor(golden)
 	require.NoError(t, err)
 	require.Equal(t, topics, got)
 	for i := 1; i < len(golden); i++ {
-		for _, bad := range []Cursor{golden[:i], golden[:i] + Cursor(rune(golden[i]^1)) + golden[i+1:]} {
-			_, err := parseCursor(bad)
-			require.ErrorIs(t, err, raftlog.ErrRefused, bad)
+		for _, bad := range []string{golden[:i], golden[:i] + string(rune(golden[i]^1)) + golden[i+1:]} {
+			_, err := ParseCursor(bad)
+			require.ErrorIs(t, err, errCursor, bad)
 		}
 	}
 }
@@ -39,9 +38,9 @@ func FuzzCursor(f *testing.F) {
 	f.Add([]byte("\x01a0123456789abcdef\x01\x05\x00\x00"))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		b = binary.LittleEndian.AppendUint32(b[:len(b):len(b)], codec.Checksum(b))
-		c := Cursor(cursorPrefix + base64.RawURLEncoding.EncodeToString(b))
-		if topics, err := parseCursor(c); err == nil {
-			require.Equal(t, c, formatCursor(topics))
+		c := cursorPrefix + base64.RawURLEncoding.EncodeToString(b)
+		if topics, err := ParseCursor(c); err == nil {
+			require.Equal(t, c, FormatCursor(topics))
 		}
 	})
 }
