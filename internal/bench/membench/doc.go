@@ -3,5 +3,5 @@
 // the default configuration.
 // It requires Linux, and free space in TMPDIR of about four times the backlog.
 //
-//	go test ./internal/bench/membench -run '^$' -bench 'CatchUp/32x32MiB' -benchtime 1x
+//	go test -tags integration ./internal/bench/membench -run '^$' -bench 'CatchUp/32x32MiB' -benchtime 1x
 package membench

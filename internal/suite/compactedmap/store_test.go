@@ -1,3 +1,5 @@
+//go:build integration
+
 // Package compactedmap checks that compaction and conditional writes suffice for a
 // linearizable map.
 package compactedmap

@@ -1,3 +1,5 @@
+//go:build integration
+
 // Package doctest checks the README, the manual and the API comments against the code.
 package doctest
 

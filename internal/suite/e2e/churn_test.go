@@ -1,3 +1,5 @@
+//go:build integration
+
 package e2e
 
 import (
@@ -174,7 +176,7 @@ func (c *churnCluster) files(r *churnRow) *churnRow {
 // Topics with distinct names are created, written and deleted. Apart from their tombstones in the
 // metadata, no goroutine, metric, file, journal row or memory remains on any node.
 //
-//	STELE_LONG=1 go test ./internal/suite/e2e -run TestChurn -churn=100000 -churn.every=5000 -timeout 0 -v
+//	STELE_LONG=1 go test -tags integration ./internal/suite/e2e -run TestChurn -churn=100000 -churn.every=5000 -timeout 0 -v
 //
 // Property: I10
 func TestChurn(t *testing.T) {

@@ -1,3 +1,5 @@
+//go:build integration
+
 package e2e
 
 import (
@@ -19,7 +21,7 @@ var grows = flag.Uint64("grows", 1, "how often three nodes become five and three
 // Under load, three nodes grow to five, lose the leader and a new node at once, get them back and
 // shrink to three. No acknowledged record is lost.
 //
-//	go test ./internal/suite/e2e -run TestThreeFiveThree -grows=20
+//	go test -tags integration ./internal/suite/e2e -run TestThreeFiveThree -grows=20
 func TestThreeFiveThree(t *testing.T) {
 	longtest.SkipSlow(t)
 	for i := range *grows {

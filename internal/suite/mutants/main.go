@@ -184,7 +184,7 @@ func (r *runner) try(m *mutant, passed map[string]bool) (string, error) {
 	}
 	binary := filepath.Join(r.work, strings.ReplaceAll(m.testPkg, "/", "_")+".test")
 	if _, err := os.Stat(binary); err != nil {
-		if err := r.build(m.testPkg, "test", "-c", "-vet=off", "-ldflags=-s -w", "-o", binary); err != nil {
+		if err := r.build(m.testPkg, "test", "-c", "-tags=integration", "-vet=off", "-ldflags=-s -w", "-o", binary); err != nil {
 			return "", err
 		}
 	}
@@ -192,6 +192,8 @@ func (r *runner) try(m *mutant, passed map[string]bool) (string, error) {
 	switch {
 	case err == nil && !startTest.MatchString(out):
 		return "", fmt.Errorf("%w: %s has no test %s", errSurvived, m.testPkg, m.run)
+	case err == nil && strings.Contains(out, "set STELE_LONG=1"):
+		return "", fmt.Errorf("%w: long cases were skipped, so the entry may need the field long", errSurvived)
 	case err == nil:
 		return "", errSurvived
 	case strings.Contains(out, "panic: test timed out"):
@@ -203,7 +205,7 @@ func (r *runner) try(m *mutant, passed map[string]bool) (string, error) {
 			return "", fmt.Errorf("%w: %v\n%s", errBaseline, err, out[max(0, len(out)-4000):])
 		}
 		passed[key] = true
-		cpu = cpu + more
+		cpu += more
 	}
 	return fmt.Sprintf("%5.1fs  %s", cpu.Seconds(), culprit(out)), nil
 }

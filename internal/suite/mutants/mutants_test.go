@@ -58,7 +58,9 @@ func TestSum(t *testing.T) {
 
 func TestBroken(t *testing.T) { t.Fail() }
 `)},
-		"q/q_test.go": {Data: []byte(`package q
+		"q/q_test.go": {Data: []byte(`//go:build integration
+
+package q
 
 import "testing"
 

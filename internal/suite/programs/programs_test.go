@@ -1,3 +1,5 @@
+//go:build integration
+
 package programs
 
 import (
@@ -53,9 +55,9 @@ var (
 // The second part of a program is an outage, which checks progress while faults last:
 // see runOutage.
 //
-//	GOMAXPROCS=1 go test ./internal/suite/programs -run TestMembershipPrograms -programs=200
-//	go test ./internal/suite/programs -run TestMembershipPrograms//steps -programs=1 -programs.seed=17 -programs.steps=0-9 -v
-//	go test ./internal/suite/programs -run TestMembershipPrograms//outage -programs=1 -programs.seed=17 -v
+//	GOMAXPROCS=1 go test -tags integration ./internal/suite/programs -run TestMembershipPrograms -programs=200
+//	go test -tags integration ./internal/suite/programs -run TestMembershipPrograms//steps -programs=1 -programs.seed=17 -programs.steps=0-9 -v
+//	go test -tags integration ./internal/suite/programs -run TestMembershipPrograms//outage -programs=1 -programs.seed=17 -v
 //
 // One process per core, each with GOMAXPROCS=1, runs a sweep fastest.
 // A seed fixes the program and the faults, not the order in which goroutines run.

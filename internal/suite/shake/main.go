@@ -113,8 +113,9 @@ func build(out string, packages []string) (tests []test, err error) {
 		return nil, err
 	}
 
+	const tags = "-tags=integration"
 	const format = "{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}} {{.Dir}}{{end}}"
-	listed, err := output("go", append([]string{"list", "-f", format}, packages...)...)
+	listed, err := output("go", append([]string{"list", tags, "-f", format}, packages...)...)
 	if err != nil {
 		return nil, err
 	}
@@ -122,7 +123,7 @@ func build(out string, packages []string) (tests []test, err error) {
 	for line := range strings.Lines(listed) {
 		pkg, source, _ := strings.Cut(strings.TrimSpace(line), " ")
 		binary := filepath.Join(out, flat(pkg)+".test")
-		if _, err := output("go", "test", "-c", "-vet=off", fmt.Sprint("-race=", *race), "-overlay", overlay, "-o", binary, pkg); err != nil {
+		if _, err := output("go", "test", "-c", tags, "-vet=off", fmt.Sprint("-race=", *race), "-overlay", overlay, "-o", binary, pkg); err != nil {
 			return nil, err
 		}
 

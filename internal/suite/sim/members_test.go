@@ -1,3 +1,5 @@
+//go:build integration
+
 package sim
 
 import (
@@ -24,7 +26,7 @@ func TestPrograms(t *testing.T) {
 	for seed := *from; seed < *from+uint64(n); seed++ {
 		res := run(t, seed, program(seed, max(virtual/2, 1)))
 		if res.Violation != nil {
-			t.Fatalf("go test ./internal/suite/sim -run TestPrograms -sim.from=%d -sim.seeds=1 -sim.seconds=%d\n%v", seed, virtual, res.Violation)
+			t.Fatalf("go test -tags integration ./internal/suite/sim -run TestPrograms -sim.from=%d -sim.seeds=1 -sim.seconds=%d\n%v", seed, virtual, res.Violation)
 		}
 		sum.Events += res.Events
 		sum.Steps += res.Steps

@@ -1,3 +1,5 @@
+//go:build integration
+
 package sim
 
 import (
@@ -52,7 +54,7 @@ func TestSeeds(t *testing.T) {
 	for seed := *from; seed < *from+uint64(n); seed++ {
 		res := run(t, seed, shape(seed, virtual))
 		if res.Violation != nil {
-			t.Fatalf("go test ./internal/suite/sim -run TestSeeds -sim.from=%d -sim.seeds=1 -sim.seconds=%d\n%v", seed, virtual, res.Violation)
+			t.Fatalf("go test -tags integration ./internal/suite/sim -run TestSeeds -sim.from=%d -sim.seeds=1 -sim.seconds=%d\n%v", seed, virtual, res.Violation)
 		}
 		sum.Events += res.Events
 		sum.Steps += res.Steps
@@ -76,7 +78,7 @@ func TestStorms(t *testing.T) {
 		opts.Storm = true
 		res := run(t, seed, opts)
 		if res.Violation != nil {
-			t.Fatalf("go test ./internal/suite/sim -run TestStorms -sim.from=%d -sim.seeds=1 -sim.seconds=%d\n%v", seed, virtual, res.Violation)
+			t.Fatalf("go test -tags integration ./internal/suite/sim -run TestStorms -sim.from=%d -sim.seeds=1 -sim.seconds=%d\n%v", seed, virtual, res.Violation)
 		}
 		sum.Steps += res.Steps
 		sum.Elections += res.Elections
