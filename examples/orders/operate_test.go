@@ -40,7 +40,7 @@ type process struct {
 
 // newSite installs the programs, unless ORDERS_BIN names a directory that has them.
 func newSite(t *testing.T) *site {
-	longtest.SkipSlow(t) // builds two programs, and waits in real time
+	longtest.Skip(t) // builds two programs, and waits in real time
 	s := &site{T: t, bin: os.Getenv("ORDERS_BIN"), dir: t.TempDir(), nodes: map[string]*process{}}
 	if s.bin == "" {
 		s.bin = t.TempDir()

@@ -46,7 +46,7 @@ func (s *site) fill() {
 }
 
 func TestFirstBackupOutlastsOutages(t *testing.T) {
-	longtest.SkipSlow(t)
+	longtest.Skip(t)
 	for _, outage := range []time.Duration{10 * time.Second, 50 * time.Second} {
 		feature.Run(t, 2, func(f *feature.Fixture) {
 			s := newSite(f, new(bucket.Memory), Config{})
@@ -65,7 +65,7 @@ func TestFirstBackupOutlastsOutages(t *testing.T) {
 }
 
 func TestBaseOutlastsOutages(t *testing.T) {
-	longtest.SkipSlow(t)
+	longtest.Skip(t)
 	run(t, 2, Config{Keep: time.Minute}, func(s *site) {
 		s.fill()
 		s.sync()

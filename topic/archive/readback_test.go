@@ -62,7 +62,7 @@ func TestDamageIsReportedAndHealed(t *testing.T) {
 }
 
 func TestDamageToABaseIsHealedWithTheDefaults(t *testing.T) {
-	longtest.SkipSlow(t)
+	longtest.Skip(t)
 	run(t, 1, Config{}, func(s *site) {
 		s.Allow(3 * time.Hour)
 		s.Write("t", 0, large(3)...)

@@ -488,7 +488,7 @@ func TestCallsOfClients(t *testing.T) {
 
 // Authorize restricts neither a member nor a client with a member's credential.
 func TestCallsOfMembers(t *testing.T) {
-	eachSetup(t, 1, func(c *cluster) {
+	eachSetup(t, longtest.Sizes(1, 4, 4), func(c *cluster) {
 		c.rules("")
 		n := c.nodes[1]
 		if c.relayed {

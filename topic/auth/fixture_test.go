@@ -92,12 +92,12 @@ func secretOf(user string) []byte { return fmt.Appendf(nil, "the secret of %-16s
 // A setup says how clients authenticate, and how they reach the members.
 type setup struct{ tls, relayed bool }
 
-// eachSetup runs test with each setup, in virtual time. The quick suite has the first few of them.
-func eachSetup(t *testing.T, quick int, test func(*cluster)) {
+// eachSetup runs test with each setup, in virtual time. Those after the first few are long tests.
+func eachSetup(t *testing.T, few int, test func(*cluster)) {
 	for i, s := range []setup{{false, false}, {true, true}, {true, false}, {false, true}} {
 		t.Run(fmt.Sprintf("tls=%v,relayed=%v", s.tls, s.relayed), func(t *testing.T) {
-			if i >= quick {
-				longtest.SkipSlow(t)
+			if i >= few {
+				longtest.Skip(t)
 			}
 			virtual.Test(t, func(t *testing.T) { test(start(t, s, 3)) })
 		})

@@ -59,7 +59,7 @@ func TestTheManualsRightsSuffice(t *testing.T) {
 		t.Run(who, func(t *testing.T) {
 			require.Empty(t, must(auth.ParseRules(rulesOf(rights))).Mistakes())
 			virtual.Test(t, func(t *testing.T) {
-				w := newWorld(t, longtest.Sizes(1, 3, 3), rulesOf(rights))
+				w := newWorld(t, longtest.Pick(1, 3), rulesOf(rights))
 				require.NoError(t, w.live(users[who]))
 				time.Sleep(5 * time.Second) // a partition that was just added lacks its followers for a moment
 				require.Empty(t, must(w.nodes[0].Problems(w.Ctx)))

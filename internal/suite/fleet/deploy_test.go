@@ -386,7 +386,7 @@ func TestARolloutHaltsAtDisksThatAreTooSmall(t *testing.T) {
 }
 
 func TestARebuildLeavesRoomForWrites(t *testing.T) {
-	longtest.SkipSlow(t)
+	longtest.Skip(t)
 	run(t, options{size: 6, zones: threeZones, disposable: true, configure: smallReserve}, func(f *fleet) {
 		const partition = 512 << 10
 		verify := f.fill(12, partition)

@@ -18,7 +18,7 @@ import (
 )
 
 var (
-	fleets     = flag.Uint64("fleets", longtest.Sizes[uint64](0, 1, 8), "random fleets to run")
+	fleets     = flag.Uint64("fleets", longtest.Pick[uint64](0, 8), "random fleets to run")
 	fleetsSeed = flag.Uint64("fleets.seed", 1, "seed of the first fleet")
 )
 
@@ -52,7 +52,7 @@ var steps = []struct {
 
 func TestOrchestrator(t *testing.T) {
 	if *fleets == 0 {
-		longtest.SkipSlow(t)
+		longtest.Skip(t)
 	}
 
 	for seed := *fleetsSeed; seed < *fleetsSeed+*fleets; seed++ {

@@ -30,7 +30,7 @@ import (
 func TestMain(m *testing.M) { testmain.Virtual(m) }
 
 var (
-	programs      = flag.Uint64("programs", longtest.Sizes[uint64](0, 2, 12), "random membership programs to run")
+	programs      = flag.Uint64("programs", longtest.Sizes[uint64](0, 1, 12), "random membership programs to run")
 	programsSeed  = flag.Uint64("programs.seed", 1, "of the first of them; the next one has the next seed")
 	programsSteps = flag.String("programs.steps", "", "run these steps alone, such as 0-4,7; a step is the same whatever runs before it")
 	programsLog   = flag.Bool("programs.log", false, "show what the nodes log")

@@ -93,7 +93,7 @@ func TestKeysThatMayHaveExpiredAreNotServed(t *testing.T) {
 }
 
 func TestDowntimeCountsBesideAClockThatIsNotSet(t *testing.T) {
-	longtest.SkipSlow(t)
+	longtest.Skip(t)
 	for unset := range 2 {
 		t.Run(fmt.Sprint("node ", unset), func(t *testing.T) {
 			run(t, 3, func(s site) {
@@ -134,7 +134,7 @@ func TestADeviceThatBootsAtAFixedDate(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			if c.nodes > 1 || c.each > 2*time.Minute {
-				longtest.SkipSlow(t)
+				longtest.Skip(t)
 			}
 			runIn(t, 2035, c.nodes, func(s site) {
 				s.Create("ticks", stele.TopicConfig{Partitions: 1})
