@@ -37,6 +37,11 @@ var integration = []string{
 	"internal/suite/programs",
 	"internal/suite/release",
 	"internal/suite/sim",
+	"topic/admin/cli",
+	"topic/admin/internal/api",
+	"topic/admin/internal/client",
+	"topic/admin/internal/inspect",
+	"topic/admin/internal/server",
 }
 
 func needsTag(dir string) bool {

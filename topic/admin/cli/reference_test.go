@@ -1,3 +1,5 @@
+//go:build integration
+
 package cli
 
 import (
@@ -23,7 +25,7 @@ var rewrite = flag.Bool("rewrite", false, "write docs/reference.md anew")
 
 const (
 	referencePath    = "../../../docs/reference.md"
-	rewriteReference = "go test ./topic/admin/cli -run TestReference -rewrite"
+	rewriteReference = "go test -tags integration ./topic/admin/cli -run TestReference -rewrite"
 )
 
 // referenceHead is the start of the page, with ´ for a backquote.
