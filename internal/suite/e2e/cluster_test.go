@@ -139,7 +139,7 @@ func TestWholeClusterPowerLoss(t *testing.T) {
 }
 
 func TestLeadersDieOneAfterTheOther(t *testing.T) {
-	longtest.SkipSlow(t)
+	longtest.Skip(t)
 	testcluster.Run(t, testcluster.Options{Seed: 5}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()

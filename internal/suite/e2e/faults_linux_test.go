@@ -61,7 +61,7 @@ func (zeros) Read(b []byte) (int, error) { return len(b), nil }
 // Three nodes run on 96 MiB file systems that another writer repeatedly fills while records are
 // produced. Run it alone, as root:
 //
-//	go test -tags integration -run TestARealDiskFillsUp -real.disk -v .
+//	STELE_LONG=1 go test -tags integration -run TestARealDiskFillsUp -real.disk -v .
 //
 // Property: S6, P7
 func TestARealDiskFillsUp(t *testing.T) {

@@ -333,7 +333,7 @@ func smallDisks(t *testing.T, seed uint64, f func(c *testcluster.Cluster)) {
 //
 // Property: S6, P7
 func TestAllDisksAreFull(t *testing.T) {
-	longtest.SkipSlow(t)
+	longtest.Skip(t)
 	smallDisks(t, 4, func(c *testcluster.Cluster) {
 		t := c.T
 		mustCreate(c, 0, "orders", 3)

@@ -159,7 +159,7 @@ func holdsAll(p metastore.Partition, nodes ...stele.NodeID) bool {
 }
 
 func TestNoMoveStartsWithoutAMajority(t *testing.T) {
-	longtest.SkipSlow(t)
+	longtest.Skip(t)
 	config := func(cfg *stele.Config) { cfg.RebuildAfter = time.Minute }
 	testcluster.Run(t, testcluster.Options{Nodes: 5, Config: config}, func(c *testcluster.Cluster) {
 		t := c.T

@@ -94,8 +94,8 @@ func (n scenarioCounts) String() string {
 // replicas, and no files of the others remain. A seed fixes the scenario and the faults but not
 // the goroutine order, so runs that miss their intended step are not counted.
 //
-//	go test -tags integration ./internal/suite/e2e -run TestRecreate -recreate=1000
-//	go test -tags integration ./internal/suite/e2e -run TestRecreate -recreate=1 -recreate.seed=17 -v
+//	STELE_LONG=1 go test -tags integration ./internal/suite/e2e -run TestRecreate -recreate=1000
+//	STELE_LONG=1 go test -tags integration ./internal/suite/e2e -run TestRecreate -recreate=1 -recreate.seed=17 -v
 //
 // Property: I4
 func TestRecreate(t *testing.T) {

@@ -143,7 +143,7 @@ func TestReturnOfAFounderWhoseClusterIsUnreachableAtFirst(t *testing.T) {
 
 // Each node returns just as its old partition needs it again, and the first does so twice.
 func TestReturnToAPartitionWhoseOldCopyIsStillKept(t *testing.T) {
-	longtest.SkipSlow(t)
+	longtest.Skip(t)
 	runReturn(t, func(r *returnRig) {
 		r.blocked.Store(metastore.MethodConfirm, true)
 		for _, i := range []int{0, 1, 0, 2} {

@@ -26,7 +26,7 @@ var (
 // is always one cluster with all three, which survives a power loss. A disk lost before the
 // cluster version is raised is replaced after ten minutes.
 //
-//	go test -tags integration ./internal/suite/e2e -run TestMixedFirstStart -starts=500
+//	STELE_LONG=1 go test -tags integration ./internal/suite/e2e -run TestMixedFirstStart -starts=500
 //
 // Property: J4
 func TestMixedFirstStart(t *testing.T) {

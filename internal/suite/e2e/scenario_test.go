@@ -21,9 +21,9 @@ var grows = flag.Uint64("grows", 1, "how often three nodes become five and three
 // Under load, three nodes grow to five, lose the leader and a new node at once, get them back and
 // shrink to three. No acknowledged record is lost.
 //
-//	go test -tags integration ./internal/suite/e2e -run TestThreeFiveThree -grows=20
+//	STELE_LONG=1 go test -tags integration ./internal/suite/e2e -run TestThreeFiveThree -grows=20
 func TestThreeFiveThree(t *testing.T) {
-	longtest.SkipSlow(t)
+	longtest.Skip(t)
 	for i := range *grows {
 		seed := 41 + i
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { threeFiveThree(t, seed) })

@@ -23,7 +23,7 @@ import (
 //
 // Property: S6
 func TestAFullFollowerIsSpared(t *testing.T) {
-	longtest.SkipSlow(t)
+	longtest.Skip(t)
 	const partitions, backlog, reserve, free, follower = 12, 24 << 20, 4 << 20, 3 << 19, 2
 	for _, size := range []int{64 << 10, 1_000_000} {
 		t.Run(fmt.Sprint(size), func(t *testing.T) {
