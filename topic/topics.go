@@ -6,8 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
@@ -82,31 +83,19 @@ const partitionsAtOnce = 128
 // eachPartition calls f concurrently for all partitions. It stops starting calls after the
 // first error, which it returns.
 func eachPartition(t *metastore.Topic, f func(address, metastore.Partition) error) error {
-	var (
-		group sync.WaitGroup
-		once  sync.Once
-		first error
-	)
-	failed := make(chan struct{})
-	slots := make(chan struct{}, partitionsAtOnce)
+	calls, noFailure := errgroup.WithContext(context.Background())
+	calls.SetLimit(partitionsAtOnce)
 
 	for _, p := range t.Partitions {
-		select {
-		case <-failed:
-		case slots <- struct{}{}:
-			group.Go(func() {
-				defer func() { <-slots }()
-				if err := f(address{Incarnation: t.Incarnation, Partition: p.Index}, p); err != nil {
-					once.Do(func() { first = err; close(failed) })
-				}
-			})
-			continue
-		}
-		break
+		calls.Go(func() error {
+			// Checked here, because Go may have waited for the call that failed.
+			if noFailure.Err() != nil {
+				return nil
+			}
+			return f(address{Incarnation: t.Incarnation, Partition: p.Index}, p)
+		})
 	}
-
-	group.Wait()
-	return first
+	return calls.Wait()
 }
 
 // awaitLeaders waits until every partition has a leader.
