@@ -193,7 +193,13 @@ func unlessUnknown(unknownErr, err error) error {
 	if unknownErr == nil || raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown {
 		return err
 	}
-	return raftlog.Unknown(fmt.Errorf("%v; an earlier attempt may have had effect: %v", err, unknownErr))
+
+	// A caller that matched a cause such as ErrStale would start over, and could apply its change twice.
+	// ErrTopicExists holds whoever created the topic, and callers go on to use that.
+	if !errors.Is(err, ErrTopicExists) {
+		err = errors.New(err.Error())
+	}
+	return raftlog.Unknown(fmt.Errorf("%w; an earlier attempt may have had effect: %v", err, unknownErr))
 }
 
 // finalError returns the caller's error after the last attempt failed with err. If ctx has
