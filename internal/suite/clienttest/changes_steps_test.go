@@ -71,6 +71,26 @@ func (w *trial) producer(n *stele.Node) *stele.Producer {
 	return w.producers[n]
 }
 
+// claimName takes over a producer's name, as a new instance would.
+func (w *trial) claimName() {
+	w.claim.Name = w.key
+	w.claim.Token[0]++
+	w.claim.Holds = false
+	w.False(w.nameTaken())
+}
+
+// nameTaken reports whether another producer has claimed the name since claimName.
+func (w *trial) nameTaken() bool {
+	_, epoch, err := w.Current().Internals().Meta.AllocateProducer(w.Ctx, w.claim)
+	if errors.As(err, new(*metastore.ProducerFencedError)) {
+		return true
+	}
+
+	w.claim.Held = must(epoch, err)
+	w.claim.Holds = true
+	return false
+}
+
 func (w *trial) openRival() {
 	w.rival = must(w.Current().NewTransactor(w.Ctx, stele.TransactorConfig{Name: w.key}))
 }

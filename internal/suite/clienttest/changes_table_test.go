@@ -24,19 +24,18 @@ var notCrossed = map[string]string{
 		Node.ReadinessChanges Decommission.Wait Producer.Flush Consumer.Poll Tx.Wait Queue.Status Queue.Jobs Queue.DeadLetters
 		Queue.WaitingLetters Queue.CountLetters Store.Get Store.GetMany Store.Revision Store.List Store.All Store.Watch
 		Store.WatchKey Store.Follow Set.All Set.Holder Set.Watch Scheduler.All Scheduler.Get Scheduler.Status Replica.Read
-		Replica.ReadLocal Leader.Read`,
+		Replica.ReadLocal Leader.Read typed.Store.Get typed.Store.All archive.Describe archive.WaitFirstPoint`,
 	"they end or change something of their own node": `Node.Close Node.Shutdown Node.WaitToStop Node.ReclaimQuarantined
-		Producer.Close Transactor.Close Tx.Produce Tx.ProduceTo Service.Stop Replica.Close`,
-	"they are part of another row":        `Node.NewConsumer Consumer.Close Replica.Lead`,
-	"they repeat the calls of other rows": `Node.Transform Node.RestoreQuarantined Transactor.Run Consumer.Run Queue.Run Queue.Work Set.Run`,
-	"nothing undoes them, and a duplicate changes nothing": `Node.Bootstrap Node.Promote Node.Forget Node.EndHold Set.Advance
-		Replica.Load Replica.Snapshot`,
-	"the lease of a lost response expires":     `Queue.Receive Queue.ReceiveWithin`,
-	"the tests of metastore cover its command": `Producer.Claim`,
+		Producer.Close Transactor.Close Tx.Produce Tx.ProduceTo typed.Topic.Add Service.Stop Replica.Close kafka.Serve`,
+	"they are part of another row": `Node.NewConsumer Consumer.Close Replica.Lead state.Open service.Start archive.Start`,
+	"it changes only the bucket":   `archive.DeleteHistory`,
+	"they need a new or damaged cluster, and nothing undoes them": `Node.Bootstrap Node.Promote Node.Forget Node.EndHold
+		Node.RestoreQuarantined backup.RestoreOnce archive.RestoreOnce archive.RestoreAuto archive.Reinstate archive.CheckRollback`,
 }
 
 func changes() []change {
-	return slices.Concat(topicChanges(), memberChanges(), recordChanges(), groupChanges(), queueChanges(), storeChanges())
+	return slices.Concat(topicChanges(), memberChanges(), recordChanges(), groupChanges(), queueChanges(), storeChanges(),
+		loopChanges(), typedChanges(), setupChanges(), backupChanges())
 }
 
 func topicChanges() []change {
@@ -218,7 +217,7 @@ func memberChanges() []change {
 			},
 			done:   func(w *trial) bool { return w.leader() == w.to },
 			undo:   func(w *trial) { w.NoError(w.Current().TransferLeadership(w.Ctx, w.partition(), w.from)) },
-			traits: membersOnly | unprovable,
+			traits: membersOnly | sentOnce,
 		},
 	}
 }
@@ -283,6 +282,19 @@ func recordChanges() []change {
 				return <-result
 			},
 			done: (*trial).written,
+		},
+		{
+			name:  "Producer.Claim",
+			setup: (*trial).claimName,
+			do: func(w *trial, ctx context.Context, n *stele.Node) error {
+				err := must(n.NewProducer(stele.ProducerConfig{Name: w.key})).Claim(ctx)
+				if errors.As(err, new(*stele.FencedError)) && !w.nameTaken() {
+					return nil // it is true that the rival has replaced it
+				}
+				return err
+			},
+			done: (*trial).nameTaken,
+			undo: (*trial).claimName,
 		},
 		{
 			name: "Node.Accept",

@@ -3,10 +3,14 @@
 package clienttest
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -17,14 +21,17 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/since"
+	"github.com/stelelog/stele/internal/testkit/bucket"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/topic/archive"
 	"github.com/stelelog/stele/topic/kv"
 	"github.com/stelelog/stele/topic/lease"
 	"github.com/stelelog/stele/topic/schedule"
 	"github.com/stelelog/stele/topic/service"
 	"github.com/stelelog/stele/topic/state"
+	"github.com/stelelog/stele/topic/typed"
 )
 
 // A change is a public call that changes something. Each trial gives it a new topic.
@@ -46,7 +53,8 @@ type trait uint8
 const (
 	sample      trait = 1 << iota // it runs outside the long suite too
 	revised                       // it names a revision, so a request that outlives its call undoes nothing
-	unprovable                    // a fault may leave the outcome unknown even with request IDs
+	unprovable                    // the opposite change may leave the outcome unknown even with request IDs
+	sentOnce                      // it is in no log, so it has no request ID, and any fault leaves the outcome unknown
 	membersOnly                   // clients do not have it
 	local                         // it trusts the local metadata, by contract
 	keepsTopic                    // only its setup is news to a lagging node, not a new topic
@@ -60,7 +68,7 @@ type trial struct {
 
 	caller *stele.Node
 	link   *faultyLink
-	ids    bool // the cluster has request IDs
+	ids    bool // the change has a request ID
 
 	name     string // of the topic, and of the queue
 	key      string // new with each incarnation of the topic: a group, key, lease or second topic
@@ -68,7 +76,11 @@ type trial struct {
 	rev      kv.Revision
 	held     *lease.Lease
 	rival    *stele.Transactor
-	from, to string // members
+	claim    metastore.ProducerRequest
+	token    lease.Token
+	from, to string       // members
+	file     bytes.Buffer // a backup
+	bucket   bucket.Memory
 
 	producers  map[*stele.Node]*stele.Producer
 	mu         sync.Mutex // guards schedulers
@@ -111,7 +123,7 @@ func tryFaults(t *testing.T, c change, version uint64) {
 
 	feature.Run(t, 3, func(f *feature.Fixture) {
 		f.Allow(time.Hour)
-		w := &trial{Fixture: f, change: c, Assertions: require.New(f), ids: version >= since.RequestIDs}
+		w := &trial{Fixture: f, change: c, Assertions: require.New(f), ids: version >= since.RequestIDs && c.traits&sentOnce == 0}
 		w.producers = map[*stele.Node]*stele.Producer{}
 		w.schedulers = map[*stele.Node]*schedule.Scheduler{}
 		defer func() {
@@ -234,15 +246,15 @@ func (w *trial) reverse() {
 	w.False(w.inEffect(), "the opposite change")
 }
 
-// checkOutcome requires success, or an unknown outcome where that is allowed.
-func (w *trial) checkOutcome(err error) {
-	if doubtful := !w.ids || w.traits&unprovable != 0; !doubtful || !errors.Is(err, stele.ErrOutcomeUnknown) {
+// checkOutcome requires success. If doubtful is set, the outcome may also be unknown.
+func (w *trial) checkOutcome(err error, doubtful bool) {
+	if !doubtful || !errors.Is(err, stele.ErrOutcomeUnknown) {
 		w.NoError(err)
 	}
 }
 
 func (w *trial) check(err error) {
-	w.checkOutcome(err)
+	w.checkOutcome(err, !w.ids)
 	w.True(err != nil || w.inEffect(), "the call succeeded, but is not in effect exactly once")
 }
 
@@ -257,7 +269,7 @@ func (w *trial) loseResponse(request caughtRequest, c *call) {
 
 	w.reverse()
 	request.fail()
-	w.checkOutcome(<-c.result)
+	w.checkOutcome(<-c.result, !w.ids || w.traits&unprovable != 0)
 	w.False(w.inEffect(), "a retry undid the opposite change")
 }
 
@@ -342,11 +354,22 @@ func TestEveryMethodIsInTheTableOfChanges(t *testing.T) {
 		"Scheduler":    reflect.TypeFor[*schedule.Scheduler](),
 		"Replica":      reflect.TypeFor[*state.Replica[int]](),
 		"Leader":       reflect.TypeFor[*state.Leader[int]](),
+		"Archiver":     reflect.TypeFor[*archive.Archiver](),
+		"typed.Topic":  reflect.TypeFor[typed.Topic[int]](),
+		"typed.Store":  reflect.TypeFor[typed.Store[int]](),
 	} {
 		for m := range typ.Methods() {
 			if m.Type.NumIn() > 1 && m.Type.In(1) == reflect.TypeFor[context.Context]() {
 				methods = append(methods, name+"."+m.Name)
 			}
+		}
+	}
+
+	// Reflection does not list functions.
+	takesNode := regexp.MustCompile(`(?m)^func ([A-Z]\w*)(\[.*\])?\(\s*\w+ context.Context,\s+\w+ \*stele.Node`)
+	for _, file := range must(filepath.Glob("../../../topic/*/*.go")) {
+		for _, match := range takesNode.FindAllStringSubmatch(string(must(os.ReadFile(file))), -1) {
+			methods = append(methods, filepath.Base(filepath.Dir(file))+"."+match[1])
 		}
 	}
 
