@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/backup"
+	"github.com/stelelog/stele/topic/internal/setting"
 )
 
 // An unmounted directory, a mistyped prefix and a new store all look empty. A label tells the last from the others,
@@ -138,7 +139,7 @@ func (m member) requireLabel(ctx context.Context) error {
 	if m.Meta.Require(since.Archive) != nil || m.requiresLabel() {
 		return nil
 	}
-	return m.Meta.SetSetting(ctx, labeledKey, "1")
+	return setting.Set(ctx, m.Meta, labeledKey, "1")
 }
 
 // admit returns ErrLabel if the cluster must not write to a store. No label stops a history that is already there,

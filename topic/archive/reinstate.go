@@ -8,6 +8,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/topic/internal/access/archiving"
+	"github.com/stelelog/stele/topic/internal/setting"
 )
 
 // ReinstateConfig configures [Reinstate].
@@ -55,8 +56,10 @@ func Reinstate(ctx context.Context, node *stele.Node, cfg ReinstateConfig) (rein
 		beginHistory(s, name, m.Meta.Epoch())
 		return nil
 	})
+	err = m.unlessReached(ctx, err, func(s archiving.State) bool { return s.History != v.own })
+
 	if err == nil && state.BaseBytes == 0 { // it now replaces all of its parent, not only the points that it restored
-		err = m.Meta.SetSetting(ctx, takeoverKey, takeover{done: true}.encode())
+		err = setting.Set(ctx, m.Meta, takeoverKey, takeover{done: true}.encode())
 	}
 	return err == nil, err
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/internal/access/archiving"
+	"github.com/stelelog/stele/topic/internal/setting"
 )
 
 // A cluster was replaced if a restore would no longer give its data, but that of another cluster of its name. Under
@@ -285,7 +286,7 @@ func (m member) recordSuspicion(ctx context.Context, own, successor string) erro
 		if err != nil || v == suspect || v.refusal(s) != nil {
 			return err
 		}
-		if err := m.Meta.SwapSetting(ctx, verdictKey, v.encode(), suspect.encode()); !errors.Is(err, metastore.ErrStale) {
+		if err := setting.Advance(ctx, m.Meta, verdictKey, v.encode(), suspect.encode()); !errors.Is(err, metastore.ErrStale) {
 			return err
 		}
 	}
@@ -327,10 +328,10 @@ func (m member) askStoreAtStart(ctx context.Context, c *client) (verdict, error)
 func (m member) checkReplaced(ctx context.Context, c *client) (err error) {
 	v, unanswered := m.askStoreAtStart(ctx, c.impatient())
 	if unanswered == nil {
-		err = m.Meta.SetSetting(ctx, verdictKey, v.encode())
+		err = setting.Set(ctx, m.Meta, verdictKey, v.encode())
 	} else {
 		m.Logger.Warn("cannot ask the archive's store whether this cluster was replaced", zap.Error(unanswered))
-		err = m.Meta.SwapSetting(ctx, verdictKey, "", verdict{doubtful: true}.encode())
+		err = setting.Advance(ctx, m.Meta, verdictKey, "", verdict{doubtful: true}.encode())
 	}
 	if err != nil && !errors.Is(err, metastore.ErrStale) {
 		return err

@@ -14,6 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/access/archiving"
+	"github.com/stelelog/stele/topic/internal/setting"
 )
 
 // A request to restore at start stays in a service's settings, and runs again after the next loss of all
@@ -101,7 +102,7 @@ func CheckRollback(ctx context.Context, node *stele.Node, own Store, p Point, di
 	}
 
 	last := heads[len(heads)-1].Name
-	if err := m.Meta.SetSetting(ctx, supersededKey, last); err != nil {
+	if err := setting.Set(ctx, m.Meta, supersededKey, last); err != nil {
 		return err
 	}
 	return m.setParent(ctx, last)
@@ -124,7 +125,7 @@ func (m member) setParent(ctx context.Context, parent string) error {
 		}
 		return nil
 	})
-	return err
+	return m.unlessReached(ctx, err, func(s archiving.State) bool { return s.History != "" || s.Parent == parent })
 }
 
 // discarded returns the histories whose data is lost by restoring p, and that an earlier run of q could have

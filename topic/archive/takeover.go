@@ -15,6 +15,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/access/archiving"
+	"github.com/stelelog/stele/topic/internal/setting"
 )
 
 // Under RestoreAuto, a new cluster takes the place of an old one in these steps:
@@ -121,7 +122,7 @@ func (m member) advanceTakeover(ctx context.Context, step func(takeover) (takeov
 		if err != nil || after == before {
 			return before, err
 		}
-		if err := m.Meta.SwapSetting(ctx, takeoverKey, text, after.encode()); err == nil {
+		if err := setting.Advance(ctx, m.Meta, takeoverKey, text, after.encode()); err == nil {
 			return after, after.refusal()
 		} else if !errors.Is(err, metastore.ErrStale) {
 			return before, err

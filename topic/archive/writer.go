@@ -158,6 +158,18 @@ func (m member) update(ctx context.Context, change func(*archiving.State) error)
 	return m.local.Update(ctx, change)
 }
 
+// unlessReached returns the error of an update, or nil if its outcome is unknown and the state is as it should
+// be. It is for updates that any member may make.
+func (m member) unlessReached(ctx context.Context, err error, reached func(archiving.State) bool) error {
+	if !errors.Is(err, raftlog.ErrOutcomeUnknown) {
+		return err
+	}
+	if s, unread := m.current(ctx); unread == nil && reached(s) {
+		return nil
+	}
+	return err
+}
+
 // change changes the state, unless the writer has been replaced.
 func (t *turn) change(ctx context.Context, change func(*archiving.State)) (archiving.State, error) {
 	return t.update(ctx, func(s *archiving.State) error {

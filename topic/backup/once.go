@@ -16,6 +16,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/access/archiving"
+	"github.com/stelelog/stele/topic/internal/setting"
 )
 
 // ErrNotEmpty refuses [RestoreOnce] in a cluster that has topics but was not restored by it.
@@ -114,7 +115,7 @@ func origin(ctx context.Context, node *stele.Node) (archiving.Origin, error) {
 	if _, err := node.Internals().Await(ctx, "a restore at start", since.Archive); err != nil {
 		return 0, err
 	}
-	err = meta.SwapSetting(ctx, claimKey, "", undecided.String())
+	err = setting.Advance(ctx, meta, claimKey, "", undecided.String())
 	if errors.Is(err, metastore.ErrStale) {
 		return origin(ctx, node) // which now finds a claim
 	}
@@ -190,7 +191,7 @@ func (c *cluster) attempt(ctx context.Context, last claim, cfg RestoreConfig, op
 
 	id := max(c.Rand(), 1)
 	swap := func(ctx context.Context, from, to claim, publish ...raftlog.Incarnation) error {
-		err := c.Meta.SwapSetting(ctx, claimKey, from.String(), to.String(), publish...)
+		err := setting.Advance(ctx, c.Meta, claimKey, from.String(), to.String(), publish...)
 		if errors.Is(err, metastore.ErrStale) {
 			return errTakenOver
 		}

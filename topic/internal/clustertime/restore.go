@@ -8,6 +8,7 @@ import (
 
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/since"
+	"github.com/stelelog/stele/topic/internal/setting"
 )
 
 // A restore is a start from the time of its backup. Restored records keep their append times, so the
@@ -200,5 +201,5 @@ func (c *Clock) Inherit(ctx context.Context, taken time.Time, past []byte) (lag 
 	if last, _ := c.savedLine(pastKey); last != nil && added.steady.near(last.steady, Probation) {
 		added = added.with(last)
 	}
-	return skipped.Milliseconds(), c.env.Meta.SetSetting(ctx, pastKey, string(added.append(nil)))
+	return skipped.Milliseconds(), setting.Set(ctx, c.env.Meta, pastKey, string(added.append(nil)))
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/topic/internal/setting"
 )
 
 // keepsDeadlines reports whether a topic holds a store whose deadlines are in steady time.
@@ -164,7 +165,7 @@ func (c *Clock) SetLag(ctx context.Context, topic string, config metastore.Topic
 	if ahead := r.lag().Milliseconds() - lag; ahead != 0 {
 		value = strconv.FormatInt(ahead, 10)
 	}
-	return c.env.Meta.SetSetting(ctx, keyOf(topic), value)
+	return setting.Set(ctx, c.env.Meta, keyOf(topic), value)
 }
 
 const (
