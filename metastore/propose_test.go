@@ -323,7 +323,7 @@ func TestOutcomesOfChanges(t *testing.T) {
 		c.fault = func(n raftlog.NodeID, handled bool) error { return faults(n, handled) }
 		_, err = s.CreateTopic(t.Context(), TopicSpec{Name: "taken"})
 		requireOneOutcome(t, raftlog.OutcomeUnknown, err)
-		require.Contains(t, err.Error(), "topic exists")
+		require.ErrorIs(t, err, ErrTopicExists, "callers go on to use the topic")
 
 		// The caller cancels.
 		c.elect(0)

@@ -15,6 +15,7 @@ import (
 // changingMethods are the calls between nodes that can carry a change.
 var changingMethods = []string{
 	"meta.propose", "member.order", "topic.request", "topic.forward", "topic.produce", "topic.seal", "topic.close", "topic.transfer",
+	"genesis",
 }
 
 // A faultyLink is the transport of the node whose calls are tested.

@@ -29,8 +29,6 @@ var notCrossed = map[string]string{
 		Producer.Close Transactor.Close Tx.Produce Tx.ProduceTo typed.Topic.Add Service.Stop Replica.Close kafka.Serve`,
 	"they are part of another row": `Node.NewConsumer Consumer.Close Replica.Lead state.Open service.Start archive.Start`,
 	"it changes only the bucket":   `archive.DeleteHistory`,
-	"they need a new or damaged cluster, and nothing undoes them": `Node.Bootstrap Node.Promote Node.Forget Node.EndHold
-		Node.RestoreQuarantined backup.RestoreOnce archive.RestoreOnce archive.RestoreAuto archive.Reinstate archive.CheckRollback`,
 }
 
 func changes() []change {
@@ -293,8 +291,9 @@ func recordChanges() []change {
 				}
 				return err
 			},
-			done: (*trial).nameTaken,
-			undo: (*trial).claimName,
+			done:   (*trial).nameTaken,
+			undo:   (*trial).claimName,
+			traits: repeated,
 		},
 		{
 			name: "Node.Accept",

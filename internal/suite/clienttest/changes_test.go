@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -38,6 +39,7 @@ import (
 type change struct {
 	name   string // Type.Method, and possibly a variant after a space
 	topic  stele.TopicConfig
+	start  step // starts the cluster and the caller; only in clusterChanges
 	setup  step
 	do     func(w *trial, ctx context.Context, n *stele.Node) error
 	done   func(*trial) bool // reports whether the change is in effect, exactly once
@@ -48,16 +50,18 @@ type change struct {
 // A step is what another node does.
 type step func(*trial)
 
-type trait uint8
+type trait uint16
 
 const (
 	sample      trait = 1 << iota // it runs outside the long suite too
 	revised                       // it names a revision, so a request that outlives its call undoes nothing
 	unprovable                    // the opposite change may leave the outcome unknown even with request IDs
 	sentOnce                      // it is in no log, so it has no request ID, and any fault leaves the outcome unknown
+	repeated                      // without request IDs it is sent again all the same, and may then undo the opposite change
 	membersOnly                   // clients do not have it
 	local                         // it trusts the local metadata, by contract
 	keepsTopic                    // only its setup is news to a lagging node, not a new topic
+	concurrent                    // several members may call it at once, and all succeed
 )
 
 // A trial is one call with one fault. Its Fixture calls a healthy member.
@@ -81,6 +85,12 @@ type trial struct {
 	from, to string       // members
 	file     bytes.Buffer // a backup
 	bucket   bucket.Memory
+
+	// For a trial that starts its own cluster.
+	waiting  []*stele.Node // for Bootstrap
+	reported atomic.Int32  // calls that say that they made the change
+	dir      string        // in quarantine
+	history  string        // has replaced the cluster's
 
 	producers  map[*stele.Node]*stele.Producer
 	mu         sync.Mutex // guards schedulers
@@ -109,6 +119,10 @@ func TestAChangeTakesEffectOnceAndItsResultIsTrue(t *testing.T) {
 }
 
 func tryFaults(t *testing.T, c change, version uint64) {
+	if c.traits&repeated != 0 && version < since.RequestIDs {
+		c.undo = nil
+	}
+
 	member := &faultyLink{}
 	client := &faultyLink{}
 	configure := func(cfg *stele.Config) {
@@ -126,14 +140,7 @@ func tryFaults(t *testing.T, c change, version uint64) {
 		w := &trial{Fixture: f, change: c, Assertions: require.New(f), ids: version >= since.RequestIDs && c.traits&sentOnce == 0}
 		w.producers = map[*stele.Node]*stele.Producer{}
 		w.schedulers = map[*stele.Node]*schedule.Scheduler{}
-		defer func() {
-			if r := recover(); r != nil { // from must
-				f.Error(r)
-			}
-			if f.Failed() {
-				f.Log("in trial", w.name)
-			}
-		}()
+		defer w.explainFailure()
 
 		// This also creates the hidden topics, so that the member that joins next leads none of them.
 		w.caller = f.Current()
@@ -150,6 +157,16 @@ func tryFaults(t *testing.T, c change, version uint64) {
 			}), client)
 		}
 	}, configure)
+}
+
+// explainFailure must be deferred.
+func (w *trial) explainFailure() {
+	if r := recover(); r != nil { // from must
+		w.TB.Error(r)
+	}
+	if w.Failed() {
+		w.Log("in trial", w.name)
+	}
 }
 
 func (w *trial) tryOn(kind string, caller *stele.Node, link *faultyLink) {
@@ -329,10 +346,53 @@ func (w *trial) lagBehind() {
 	w.check(err)
 }
 
+func TestATransformFollowsAnOutputTopicThatIsCreatedAgain(t *testing.T) {
+	longtest.SkipSlow(t)
+	feature.Run(t, 1, func(f *feature.Fixture) {
+		link := &faultyLink{}
+		n := f.Connect(func(cfg *stele.ClientConfig) {
+			link.Transport = cfg.Transport
+			cfg.Transport = link
+		})
+		f.Create("in", stele.TopicConfig{})
+		old := f.Create("out", stele.TopicConfig{})
+
+		var handled atomic.Int32
+		forward := func(ctx context.Context, tx *stele.Tx, r stele.ConsumerRecord) error {
+			defer handled.Add(1)
+			return tx.Produce(ctx, "out", stele.Record{Value: r.Value})
+		}
+		ended := make(chan error, 1)
+		go func() { ended <- n.Transform(f.Ctx, stele.ConsumerConfig{Group: "g", Topics: []string{"in"}}, forward) }()
+		awaitOutput := func(last string) {
+			f.Until("the output ends in "+last, func() bool {
+				if len(ended) > 0 {
+					f.Fatal("Transform has ended:", <-ended)
+				}
+				return strings.HasSuffix(f.Text("out"), last)
+			})
+		}
+		f.Write("in", 0, record("a"))
+		awaitOutput("a")
+
+		link.lagging.Store(true)
+		require.NoError(f, f.Current().DeleteTopic(f.Ctx, "out"))
+		f.Create("out", stele.TopicConfig{})
+		f.Write("in", 0, feature.Words("b c")...)
+		f.Until("there is output for the old topic", func() bool { return handled.Load() > 1 })
+		require.Equal(f, old.Incarnation, must(n.Internals().Meta.Topic("out")).Incarnation, "the node lags")
+		link.lagging.Store(false)
+
+		f.Write("in", 0, record("d"))
+		awaitOutput("d")
+		require.Equal(f, "b c d", f.Text("out"))
+	})
+}
+
 // Only a method with a context can reach another node.
 func TestEveryMethodIsInTheTableOfChanges(t *testing.T) {
 	var listed, methods []string
-	for _, c := range changes() {
+	for _, c := range slices.Concat(changes(), clusterChanges()) {
 		listed = append(listed, strings.Fields(c.name)[0])
 	}
 	for _, names := range notCrossed {
