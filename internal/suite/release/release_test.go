@@ -42,6 +42,7 @@ func TestReleasedDirectoriesOpen(t *testing.T) {
 					// The second pass opens what the first one upgraded.
 					checkAndAppend(t, dir, Records)
 					checkAndAppend(t, dir, Records+1)
+					checkFleet(t, dir)
 				})
 			})
 		}

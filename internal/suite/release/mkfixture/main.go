@@ -26,6 +26,8 @@ func run(dir string, crash bool) (err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
 	defer cancel()
 
+	writeFleet(ctx, dir, crash)
+
 	var node, spare *stele.Node
 	for _, cfg := range release.Configs(dir) {
 		spare = node
