@@ -68,11 +68,10 @@ func (b Batch) CheckHeader() error {
 		}
 		return nil
 	case b.Kind() == record.KindLogStart:
-		at := b.LogStart()
 		if count != 0 || size != 0 || b.Codec() != record.CodecNone || len(b.data) != logStartSize {
 			return Corrupt("a log start of %d bytes, with %d records", len(b.data), count)
 		}
-		if at.Index == 0 || at.Term == 0 || at.Offset < 0 {
+		if at := b.LogStart(); at.Index == 0 || at.Term == 0 || at.Offset < 0 {
 			return Corrupt("a log start at entry %d of term %d, offset %d", at.Index, at.Term, at.Offset)
 		}
 		return nil

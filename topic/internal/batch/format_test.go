@@ -5,6 +5,7 @@ import (
 	"encoding/hex"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -128,5 +129,21 @@ func TestMalformedClosingEntries(t *testing.T) {
 			require.NoError(t, CheckKnown(b.data), "and all builds that know it refuse it")
 		}
 		require.Equal(t, kind == record.KindRetire, IsEssential(NewClosing(kind, storage.Incarnation{1}, 1, time.UnixMilli(1)), nil), "it is taken in on a full disk")
+	}
+}
+
+// A valid checksum says nothing about whether the body has the length that its kind needs.
+func TestNoLengthOfAnyKindPanics(t *testing.T) {
+	for kind := record.KindData; kind <= newestKind; kind++ {
+		for size := range 64 {
+			b := newBatch(kind, Info{}, make([]byte, size))
+			b.Sign()
+
+			var err error
+			require.NotPanics(t, func() { _, _, err = Read(slices.Clip(b.data)) }, "kind %d, %d bytes", kind, size)
+			if kind == record.KindLogStart {
+				require.ErrorIs(t, err, record.ErrCorruptBatch)
+			}
+		}
 	}
 }

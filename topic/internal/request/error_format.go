@@ -23,7 +23,7 @@ import (
 //
 // A decoded error has the type or sentinel, the outcome and the text of the original. An error
 // of an unlisted type keeps only its outcome and text. Code 40 answers a batch with message IDs,
-// and is followed by the results of package dedup instead.
+// and is followed by the results of package messageid instead.
 const (
 	codeOther       byte = 1
 	codeIncarnation byte = 2
