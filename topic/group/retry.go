@@ -213,7 +213,10 @@ func (run runner) deadLetter(ctx context.Context, r *Record, f failure) error {
 }
 
 // over reports whether a task that is due needs no further call.
-func (t *task) over() bool { return t.processed || t.window.patience.Err() != nil }
+func (t *task) over() bool {
+	// A task that has waited behind a hanging call of an earlier claim may be in a window without retries.
+	return t.processed || (t.window.patience != nil && t.window.patience.Err() != nil)
+}
 
 // resume continues with a task that is due. A handler must be free, unless the task is over.
 func (d *dispatcher) resume(t *task) {
