@@ -70,6 +70,15 @@ func (fs failStopFS) Rename(from, to string) error {
 	return fs.pass("rename", from, fs.FS.Rename(from, to))
 }
 
+// GetDiskUsage returns the one error that Pebble does not report as a failed job. It can work without the figure.
+func (fs failStopFS) GetDiskUsage(path string) (vfs.DiskUsage, error) {
+	usage, err := fs.FS.GetDiskUsage(path)
+	if err != nil {
+		return usage, vfs.ErrUnsupported
+	}
+	return usage, nil
+}
+
 func (fs failStopFS) Unwrap() vfs.FS { return fs.FS }
 
 func (fs failStopFS) file(what, name string, f vfs.File, err error) (vfs.File, error) {

@@ -47,6 +47,8 @@ type Guard struct {
 	opened atomic.Bool
 	failed chan struct{} // closed when err is set
 
+	failedJobs atomic.Int64 // since a compaction last succeeded
+
 	broken    atomic.Bool // Pebble has panicked or called Fatalf
 	closing   atomic.Bool // Pebble's Close has been called
 	abandon   sync.Once
@@ -285,13 +287,29 @@ func (l logger) Fatalf(format string, args ...any) {
 	select {}
 }
 
+// maxFailedJobs is how many background jobs may fail before a compaction succeeds.
+const maxFailedJobs = 100
+
+// jobFailed fails the database if an error lasts. Pebble repeats a job that cannot read a table for ever
+// and without a pause, and meanwhile level 0 grows until all writes block.
+func (g *Guard) jobFailed(err error) {
+	switch n := g.failedJobs.Add(1); {
+	case n >= maxFailedJobs:
+		g.Fail(fmt.Errorf("%s: compactions keep failing: %w", g.cfg.Name, err))
+		<-g.abandoned
+	case n == 1 && g.Err() == nil:
+		g.cfg.Logger.Error("pebble: background job failed; retrying", zap.String("error", err.Error()))
+	}
+}
+
 // events returns the listener for Pebble's errors. It uses only their text,
 // because formatting them any other way adds a stack trace.
 func (g *Guard) events() *pebble.EventListener {
 	return &pebble.EventListener{
-		BackgroundError: func(err error) {
-			if g.Err() == nil {
-				g.cfg.Logger.Error("pebble: background job failed; retrying", zap.String("error", err.Error()))
+		BackgroundError: g.jobFailed,
+		CompactionEnd: func(info pebble.CompactionInfo) {
+			if info.Err == nil {
+				g.failedJobs.Store(0)
 			}
 		},
 		DataCorruption: func(info pebble.DataCorruptionInfo) {

@@ -18,8 +18,8 @@ import (
 	"github.com/stelelog/stele/internal/testkit/simfs"
 )
 
-// use opens a database, writes enough to recycle logs and to compact, and closes it.
-func use(fs *simfs.FS) error {
+// use opens a database, writes to it and closes it. Eight writes are enough to recycle logs and to compact.
+func use(fs *simfs.FS, writes int, settle func()) error {
 	g := pebbledb.NewGuard(pebbledb.Config{
 		Name: "test", What: "the database", FS: fs, Logger: zap.NewNop(), ErrClosed: errors.New("closed"),
 		Corrupt: func(_ string, cause error) error { return cause },
@@ -27,11 +27,42 @@ func use(fs *simfs.FS) error {
 	db, err := pebbledb.Query(g, func() (*pebble.DB, error) {
 		return g.Open("db", &pebble.Options{MemTableSize: 64 << 10, L0CompactionThreshold: 2})
 	})
-	for i := 0; i < 8 && err == nil; i++ {
+	for i := 0; i < writes && err == nil; i++ {
 		err = g.Run(func() error { return db.Set(fmt.Append(nil, i%3), make([]byte, 20<<10), pebble.Sync) })
-		synctest.Wait()
+		settle()
 	}
 	return errors.Join(err, g.Close())
+}
+
+func TestOnlyALastingReadErrorFailsTheDatabase(t *testing.T) {
+	// Of each period of reads, the first ones fail.
+	run := func(failing, period int64, settle func()) (failed int64, err error) {
+		synctest.Test(t, func(t *testing.T) {
+			var reads, refused atomic.Int64
+			fs := simfs.New(1)
+			fs.SetHook(func(op simfs.Op) error {
+				if op.Kind == simfs.OpRead && strings.HasSuffix(op.Path, ".sst") && reads.Add(1)%period < failing {
+					refused.Add(1)
+					return syscall.EIO
+				}
+				return nil
+			})
+
+			err = use(fs, 100, settle)
+			time.Sleep(time.Minute)
+			failed = refused.Load()
+		})
+		return failed, err
+	}
+
+	failed, err := run(30, 100, synctest.Wait)
+	require.NoError(t, err)
+	require.Greater(t, failed, int64(150))
+
+	// This failure keeps Pebble's mutex until Close, so synctest.Wait might not return.
+	failed, err = run(2000, 1<<30, func() {})
+	require.ErrorIs(t, err, syscall.EIO, "after %d failed reads", failed)
+	require.Less(t, failed, int64(500))
 }
 
 // The disk fails for good at each step in turn. The process must survive, and synctest fails the
@@ -51,7 +82,7 @@ func TestFailedDatabaseIsClosed(t *testing.T) {
 				}
 				return nil
 			})
-			err := use(fs)
+			err := use(fs, 8, synctest.Wait)
 			failed = steps.Load() >= step
 			if err != nil {
 				require.ErrorIs(t, err, syscall.EIO, "step %d", step)

@@ -151,28 +151,24 @@ func TestFailedDatabaseLeavesNothingBehind(t *testing.T) {
 			n := newNode(t, simfs.New(1))
 			require.NoError(t, n.filled("idle").closeWithNode())
 			idle, busy := n.open("idle"), n.open("busy")
-			var hit atomic.Bool
 			n.fs.SetHook(func(op simfs.Op) error {
 				if op.Kind == fault.kind && strings.Contains(op.Path, fault.file) {
-					hit.Store(true)
 					return syscall.EIO
 				}
 				return nil
 			})
 
-			// A compaction must have read a table before level 0 is deep enough to stop writes.
+			// Writes wait for the failure once level 0 is at its limit and the memtables are full.
+			// A flush turns up to three memtables into one sublevel.
 			const size = 100 << 10
-			limit := 2 * congestedSublevels * int(n.memory.memtable()) / size
-			for i := 0; !hit.Load(); i++ {
+			limit := 3 * 2 * congestedSublevels * int(n.memory.memtable()) / size
+			for i := 0; busy.engine.guard.Err() == nil; i++ {
 				require.Less(t, i, limit, fault)
 				_ = busy.Write(func(w Writer) { w.Set([]byte("k"), make([]byte, size)) })
 				_ = busy.Commit([]byte("1"))
-				if fault.kind != simfs.OpRead {
+				if fault.kind != simfs.OpRead { // which fails the database while Pebble holds its mutex
 					synctest.Wait()
 				}
-			}
-			if fault.kind == simfs.OpRead { // which is no failure by itself
-				busy.engine.guard.Fail(syscall.EIO)
 			}
 			require.ErrorIs(t, <-idle.failures, syscall.EIO)
 			require.ErrorIs(t, busy.Close(), syscall.EIO)
