@@ -99,7 +99,7 @@ func (s *store) findOverdue(c Command) ([]Item, error) {
 	}
 
 	if c.Type == CommandCommit {
-		if err := s.versions.load(s.DB, c.Ops); err != nil {
+		if err := s.loadVersions(c.Ops); err != nil {
 			return nil, err
 		}
 		for _, op := range c.Ops {

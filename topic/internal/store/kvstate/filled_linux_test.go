@@ -2,20 +2,13 @@ package kvstate
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"os"
-	"slices"
 	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
-	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/store/pebblestore"
-	"github.com/stelelog/stele/topic/internal/store/rsm"
-	"github.com/stelelog/stele/topic/internal/store/stores"
 )
 
 // processCounts returns what the process has used so far, by unit.
@@ -37,47 +30,26 @@ func processCounts(b *testing.B) map[string]int64 {
 }
 
 // BenchmarkOverwrite writes 120 bytes to random keys of a store that has a million, with the default memory
-// budget. It reports counts, which include compactions. Run it with -benchtime 700000x or more.
+// budget. It reports counts, which include compactions. Run it with -benchtime 1500000x or more.
 func BenchmarkOverwrite(b *testing.B) {
-	const keys, fetched = 1_000_000, 120
+	b.Run("plain", func(b *testing.B) { overwrite(b, 0) })
+	b.Run("lookups", func(b *testing.B) { overwrite(b, 1) }) // a key with a TTL makes every put look up its key
+}
 
-	env := stores.Env{FS: storage.DiskFS(), Dir: b.TempDir() + "/store"}
-	env.Life = b.Context()
-	env.Logger = zap.NewNop()
-	env.Clock = clock.System()
-	s, err := Kind(pebblestore.NewMemory(512 << 20)).Open(env)
-	require.NoError(b, err)
-	defer s.Close()
+func overwrite(b *testing.B, ttl int64) {
+	const keys = 1_000_000
 
-	random := rand.NewChaCha8([32]byte{})
-	value := make([]byte, 120)
-	var commands [][]byte
-	var offset storage.Offset
-	put := func(key uint64) {
-		_, _ = random.Read(value)
-		op := Op{Action: ActionPut, Key: fmt.Sprintf("%016x", key*(1<<64/keys)), Value: value}
-		commands = append(commands, Command{Type: CommandCommit, Ops: []Op{op}}.Encode())
-		if len(commands) < fetched {
-			return
-		}
-
-		require.NoError(b, s.(rsm.Preparer).Prepare(slices.Values(commands)))
-		for _, command := range commands {
-			offset++
-			if _, err := s.Apply(rsm.Entry{Offset: offset, Command: command}); err != nil {
-				b.Fatal(err)
-			}
-		}
-		require.NoError(b, s.Commit([]byte("position")))
-		commands = commands[:0]
+	p := newPutter(b, storage.DiskFS(), b.TempDir()+"/store", 512<<20)
+	p.apply(Command{Type: CommandCommit, Ops: []Op{{Action: ActionPut, Key: "first", TTL: ttl}}}.Encode())
+	for range keys / putsPerBatch {
+		p.putBatch(keys)
 	}
 
-	for key := range uint64(keys) {
-		put(key)
-	}
 	before := processCounts(b)
-	for b.Loop() {
-		put(random.Uint64() % keys)
+	for i := 0; b.Loop(); i++ {
+		if i%putsPerBatch == 0 {
+			p.putBatch(keys)
+		}
 	}
 	for unit, n := range processCounts(b) {
 		b.ReportMetric(float64(n-before[unit])/float64(b.N), unit+"/op")

@@ -181,7 +181,7 @@ func (s *store) Apply(e rsm.Entry) ([]byte, error) {
 	var r Response
 	switch c.Type {
 	case CommandCommit:
-		if err = s.versions.load(s.DB, c.Ops); err != nil {
+		if err = s.loadVersions(c.Ops); err != nil {
 			return nil, err
 		}
 		if r = s.check(c.Ops); r.Status == StatusConflict {
@@ -191,7 +191,7 @@ func (s *store) Apply(e rsm.Entry) ([]byte, error) {
 	case CommandExpire:
 		r.Status, err = pebblestore.Update(s.DB, t.expire)
 	case CommandExpireBy:
-		if err = s.versions.load(s.DB, c.Ops); err != nil {
+		if err = s.loadVersions(c.Ops); err != nil {
 			return nil, err
 		}
 		t.now = c.Now
@@ -233,24 +233,24 @@ type change struct {
 	items    []Item
 }
 
-// write applies ops, whose versions are cached.
+// write applies ops, whose versions are loaded.
 func (t *change) write(w pebblestore.Writer, ops []Op) {
 	t.b = w
 	for _, op := range ops {
 		if op.Action == ActionCheck {
 			continue
 		}
-		old := t.s.versions.byKey[op.Key]
-		if old.expiry != 0 {
-			t.b.Delete(expiryKey(old.expiry, op.Key))
+		exists, expiry := t.s.versions.replaced(op.Key)
+		if expiry != 0 {
+			t.b.Delete(expiryKey(expiry, op.Key))
 		}
 		switch {
 		case op.Action == ActionPut:
 			t.put(op)
-			if old.revision == 0 {
+			if !exists {
 				t.s.meta.keys++
 			}
-		case old.revision != 0:
+		case exists:
 			t.remove(op.Key, ActionDelete)
 		}
 	}

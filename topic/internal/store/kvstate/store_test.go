@@ -24,9 +24,13 @@ import (
 
 // openStore opens a store whose cache takes 1 MiB.
 func openStore(t testing.TB, fs storage.FS, dir string) stores.Store {
+	return openWithMemory(t, fs, dir, pebblestore.NewMemory(128<<20))
+}
+
+func openWithMemory(t testing.TB, fs storage.FS, dir string, memory *pebblestore.Memory) stores.Store {
 	env := stores.Env{FS: fs, Dir: dir}
 	env.Life, env.Logger, env.Clock = t.Context(), zap.NewNop(), clock.System()
-	s, err := Kind(pebblestore.NewMemory(128 << 20)).Open(env)
+	s, err := Kind(memory).Open(env)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, s.Close()) })
 	return s

@@ -11,6 +11,9 @@ import (
 // versionOverhead is about what a cached version takes beside its key, in bytes.
 const versionOverhead = 80
 
+// largeStore is the number of keys from which a store that overflows its cache gets a pebblestore.Presence.
+const largeStore = 10_000
+
 // A keyVersion is what a write needs to know about its key. It is zero if the key is absent.
 type keyVersion struct {
 	revision uint64
@@ -19,10 +22,16 @@ type keyVersion struct {
 
 // versions caches the versions of the keys that recent commands named, including changes that are
 // not committed. It saves a lookup for each write of a busy key, and has no effect on results.
+//
+// A put without a condition needs less than a version: whether its key exists, to count the keys, and the
+// key's expiry. While no key has one, present answers for far more keys than byKey can hold. If it ever errs,
+// only the count in the store's status is off. Stored keys and results never depend on it.
 type versions struct {
-	byKey map[string]keyVersion
-	bytes int
-	// lookups counts the calls of load that read the database, and prepared is its value at the
+	byKey   map[string]keyVersion
+	bytes   int
+	present pebblestore.Presence // zero until the store has outgrown byKey
+
+	// lookups counts the calls of loadVersions that read the database, and prepared is its value at the
 	// last call of Prepare.
 	lookups, prepared int
 }
@@ -52,7 +61,7 @@ func (s *store) Prepare(commands iter.Seq[[]byte]) error {
 		}
 		ops = append(ops, c.Ops...)
 	}
-	return v.load(s.DB, ops)
+	return s.loadVersions(ops)
 }
 
 // evict drops a random quarter of the keys. Dropping the oldest would leave nothing for writers
@@ -71,16 +80,22 @@ func (v *versions) evict() {
 	v.byKey = kept
 }
 
-// load caches the keys of ops. It first evicts others if they would not fit.
-func (v *versions) load(db *pebblestore.DB, ops []Op) error {
-	missing, size := v.missing(ops)
+// loadVersions caches the keys of ops, except those of plain puts that are known to exist without an expiry.
+// It first evicts others if they would not fit.
+func (s *store) loadVersions(ops []Op) error {
+	v := &s.versions
+	expiring := s.meta.nextExpiry != 0
+	missing, size := v.missing(ops, expiring)
 	if size == 0 {
 		return nil
 	}
 
-	for len(v.byKey) > 0 && v.bytes+size > db.CacheBytes() {
+	for len(v.byKey) > 0 && v.bytes+size > s.CacheBytes() {
+		if v.present.IsZero() && !expiring && s.meta.keys >= largeStore {
+			v.trackPresence(s.DB)
+		}
 		v.evict()
-		missing, size = v.missing(ops)
+		missing, size = v.missing(ops, expiring)
 	}
 	if v.byKey == nil {
 		v.byKey = map[string]keyVersion{}
@@ -89,7 +104,7 @@ func (v *versions) load(db *pebblestore.DB, ops []Op) error {
 	v.lookups++
 	slices.Sort(missing)
 	missing = slices.Compact(missing)
-	found, err := pebblestore.Update(db, func(b *pebblestore.Batch) (found []keyVersion, err error) {
+	found, err := pebblestore.Update(s.DB, func(b *pebblestore.Batch) (found []keyVersion, err error) {
 		keys := make([][]byte, len(missing))
 		for i, key := range missing {
 			keys[i] = itemKey(key)
@@ -113,9 +128,24 @@ func (v *versions) load(db *pebblestore.DB, ops []Op) error {
 	return err
 }
 
-// missing returns the keys of ops that are not cached, and the bytes that they would take.
-func (v *versions) missing(ops []Op) (keys []string, size int) {
+// trackPresence begins to use present, with the keys that are cached.
+func (v *versions) trackPresence(db *pebblestore.DB) {
+	v.present = db.NewPresence()
+	for key, version := range v.byKey {
+		v.present.Set(key, version.revision != 0)
+	}
+}
+
+// missing returns the keys of ops that need a lookup, and the bytes that they would take. expiring says
+// that some key of the store may have an expiry.
+func (v *versions) missing(ops []Op, expiring bool) (keys []string, size int) {
 	for _, op := range ops {
+		// A later op of the same command must find the expiry that this one sets.
+		plainPut := op.Action == ActionPut && !op.Conditional && op.TTL == 0
+		if plainPut && !expiring && v.present.Has(op.Key) {
+			continue
+		}
+
 		if _, ok := v.byKey[op.Key]; !ok {
 			keys = append(keys, op.Key)
 			size = size + cost(op.Key)
@@ -124,8 +154,15 @@ func (v *versions) missing(ops []Op) (keys []string, size int) {
 	return keys, size
 }
 
-// update notes a key's new version, if the key is cached.
+// replaced returns what a write replaces. Its op must have been in the last call of loadVersions.
+func (v *versions) replaced(key string) (exists bool, expiry int64) {
+	old, cached := v.byKey[key]
+	return !cached || old.revision != 0, old.expiry
+}
+
+// update notes a key's new version.
 func (v *versions) update(key string, to keyVersion) {
+	v.present.Set(key, to.revision != 0)
 	if _, ok := v.byKey[key]; ok {
 		v.byKey[key] = to
 	}

@@ -23,7 +23,7 @@ func TestFullCacheKeepsMostKeys(t *testing.T) {
 	for range 3 {
 		s.versions.lookups = 0
 		for i := range keys {
-			require.NoError(t, s.versions.load(s.DB, []Op{{Key: fmt.Sprintf("%-*d", length, i)}}))
+			require.NoError(t, s.loadVersions([]Op{{Key: fmt.Sprintf("%-*d", length, i)}}))
 			require.LessOrEqual(t, s.versions.bytes, s.CacheBytes())
 		}
 	}

@@ -30,9 +30,13 @@ func prefixOf(dirName string) []byte {
 	return sum[:prefixLen:prefixLen]
 }
 
+// compactedSublevels is the depth of level 0 from which it is compacted. That rewrites the next level, which is
+// far larger than a memtable, so more depth means fewer writes. But a lookup asks a filter in each sublevel.
+const compactedSublevels = 12
+
 // congestedSublevels is the depth of level 0 from which writers wait. Pebble's own limit, which holds up
 // linearizable reads too, leaves room for the commands that are already in the log.
-const congestedSublevels = 18
+const congestedSublevels = 2 * compactedSublevels
 
 // An engine is an open Pebble database.
 type engine struct {
@@ -42,6 +46,8 @@ type engine struct {
 	fs     storage.FS
 	dir    string
 	users  int // guarded by Memory.mu
+
+	presence *presenceTable
 
 	writing sync.RWMutex // held exclusively by touch
 
@@ -58,7 +64,7 @@ func openEngine(fs storage.FS, dir string, logger *zap.Logger, cache *pebble.Cac
 		guard: pebbledb.NewGuard(pebbledb.Config{
 			Name:      "store",
 			What:      "the database of the stores",
-			FS:        fs,
+			FS:        tableFS{fs},
 			ErrClosed: errClosed,
 			Logger:    logger.With(zap.String("dir", dir)),
 			Corrupt:   func(path string, cause error) error { return Damaged("%s: %s", path, cause.Error()) },
@@ -71,14 +77,14 @@ func openEngine(fs storage.FS, dir string, logger *zap.Logger, cache *pebble.Cac
 		MemTableSize:  uint64(memtable),
 		DisableWAL:    true,
 		MaxOpenFiles:  128,
-		LBaseMaxBytes: 8 * memtable,
+		LBaseMaxBytes: 16 * memtable,
 	}
 
-	// Each compaction of level 0 rewrites the next level, which is far larger than a memtable.
-	opts.L0CompactionThreshold = 12
+	opts.L0CompactionThreshold = 2 * compactedSublevels // Pebble counts each sublevel twice
 	opts.L0StopWritesThreshold = 2 * congestedSublevels
 	opts.MemTableStopWritesThreshold = 3 // the third takes the commands that are in the log when writers begin to wait
 
+	opts.TargetFileSizes[0] = max(memtable/2, 2<<20)     // so that the tables of a gigabyte can stay open
 	opts.Levels[0].FilterPolicy = bloom.FilterPolicy(10) // later levels inherit it
 
 	if err := e.guard.Run(func() (err error) {

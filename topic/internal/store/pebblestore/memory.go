@@ -37,6 +37,8 @@ type Memory struct {
 	cache   *pebble.Cache  // nil unless engines > 0
 	recent  recentReads    // likewise
 	engines int
+
+	presence *presenceTable // nil unless engines > 0
 }
 
 // NewMemory returns the share of a budget, in bytes. It is a sixth, and stops growing where
@@ -60,6 +62,7 @@ func (m *Memory) openLocked(fs storage.FS, dir string, logger *zap.Logger, memta
 		recent := m.budget / 256
 		m.recent = newRecentReads(recent)
 		m.cache = pebble.NewCache(m.budget/6 - recent) // Pebble subtracts the memtables
+		m.presence = &presenceTable{cache: m.cache, bytes: int(m.budget / 32)}
 	}
 	e, err := openEngine(fs, dir, logger, m.cache, memtable)
 	if err != nil {
@@ -68,6 +71,7 @@ func (m *Memory) openLocked(fs storage.FS, dir string, logger *zap.Logger, memta
 	}
 	e.users = 1
 	e.recent = m.recent
+	e.presence = m.presence
 	return e, nil
 }
 
@@ -77,6 +81,7 @@ func (m *Memory) noteClosedLocked() {
 		m.cache.Unref()
 		m.cache = nil
 		m.recent = nil
+		m.presence = nil
 	}
 }
 
