@@ -78,7 +78,7 @@ func (o *options) flags() *flag.FlagSet {
 	f.StringVar(&c.Codec, "codec", c.Codec, "compression of Stele's producers: "+names(codecs))
 	f.IntVar(&c.Arrivals, "arrivals", c.Arrivals,
 		"in "+strings.Join(arrivalModes, ", ")+" modes, make this many independent `calls` per second instead of keeping -inflight")
-	f.IntVar(&c.Keys, "keys", c.Keys, "in put, cas and get modes, first fill the store with this `number` of keys, and use random ones")
+	f.IntVar(&c.Keys, "keys", c.Keys, "in put, cas, get and rebuild modes, first fill the store with this `number` of keys, and use random ones")
 	f.IntVar(&c.Prefetch, "prefetch", c.Prefetch, "in transact-work mode, the `jobs` that each of Stele's nodes may lease ahead")
 	f.DurationVar(&c.Delay, "delay", c.Delay, "one-way delay between nodes")
 	f.IntVar(&c.Nodes, "nodes", c.Nodes, "number of nodes and replicas")

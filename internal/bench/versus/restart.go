@@ -7,6 +7,16 @@ import (
 	"time"
 )
 
+// allocatedMiB returns the disk space of the files below dir.
+func allocatedMiB(dir string) (total float64, err error) {
+	err = forEachFile(dir, func(path string) error {
+		size, err := allocatedBytes(path)
+		total += float64(size) / mib
+		return err
+	})
+	return total, err
+}
+
 // restart writes a backlog, closes all nodes, and measures the time from reopening
 // them until a write is acknowledged.
 func (r *run) restart(ctx context.Context) error {
@@ -21,12 +31,8 @@ func (r *run) restart(ctx context.Context) error {
 	}
 	r.Extra["close_s"] = time.Since(start).Seconds()
 	r.subject = nil
-	err := forEachFile(r.dir, func(path string) error {
-		size, err := allocatedBytes(path)
-		r.Extra["disk_mib"] += float64(size) / mib
-		return err
-	})
-	if err != nil {
+	var err error
+	if r.Extra["disk_mib"], err = allocatedMiB(r.dir); err != nil {
 		return err
 	}
 

@@ -21,6 +21,7 @@ var modes = map[string]func(*run, context.Context) error{
 	"transact":      (*run).transact,
 	"transact-work": (*run).transactAndWork,
 	"keys":          (*run).keys,
+	"rebuild":       (*run).rebuild,
 	"snapshot":      (*run).snapshot,
 	"schedule":      (*run).schedule,
 	"live":          (*run).live,

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"time"
 )
@@ -21,11 +22,12 @@ func (p valuePool) value(i int) []byte {
 	return p[i*size%poolBytes:][:size]
 }
 
-// A filledStore has the keys scattered(i), for each i below the cell's Keys.
+// A filledStore has the keys key(i), for each i below the cell's Keys.
 type filledStore struct {
 	Keys
 	valuePool
 	revisions []uint64
+	key       func(i int) string
 }
 
 // fillKeys opens the subject's store, and writes each key once.
@@ -34,7 +36,10 @@ func (r *run) fillKeys(ctx context.Context) (*filledStore, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &filledStore{keys, newValuePool(r.ValueSize), make([]uint64, r.Keys)}
+	s := &filledStore{keys, newValuePool(r.ValueSize), make([]uint64, r.Keys), scattered}
+	if r.Mode == "rebuild" { // its stores are larger, and fill faster in key order
+		s.key = func(i int) string { return fmt.Sprintf("%016x", uint64(i)*(math.MaxUint64/uint64(r.Keys))) }
+	}
 
 	start := time.Now()
 	step := min(max(256<<10/r.ValueSize, 1), 250)
@@ -42,7 +47,7 @@ func (r *run) fillKeys(ctx context.Context) (*filledStore, error) {
 		for ; from < to && err == nil; from += step {
 			var pairs []keyValue
 			for i := from; i < min(from+step, to); i++ {
-				pairs = append(pairs, keyValue{scattered(i), s.value(i), &s.revisions[i]})
+				pairs = append(pairs, keyValue{s.key(i), s.value(i), &s.revisions[i]})
 			}
 			err = retry(ctx, time.Minute, func(ctx context.Context) error { return keys.PutAll(ctx, pairs) })
 		}
@@ -66,12 +71,12 @@ func (r *run) overwriteFilled(ctx context.Context, swap bool) error {
 	if swap {
 		return r.blocking(ctx, "Swap", func(writer, _ int, _ []byte) (err error) {
 			k := writer*each + rand.N(each)
-			s.revisions[k], err = s.Swap(ctx, scattered(k), s.value(rand.N(poolBytes)), s.revisions[k])
+			s.revisions[k], err = s.Swap(ctx, s.key(k), s.value(rand.N(poolBytes)), s.revisions[k])
 			return err
 		})
 	}
 	return r.blocking(ctx, "Put", func(writer, _ int, _ []byte) error {
-		_, err := s.Put(ctx, scattered(writer*each+rand.N(each)), s.value(rand.N(poolBytes)))
+		_, err := s.Put(ctx, s.key(writer*each+rand.N(each)), s.value(rand.N(poolBytes)))
 		return err
 	})
 }
@@ -82,15 +87,15 @@ func (r *run) readFilled(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if _, err := s.Get(ctx, scattered(0)); err != nil {
+	if _, err := s.Get(ctx, s.key(0)); err != nil {
 		return err // the subject may have no such read
 	}
 
 	return r.blocking(ctx, "Get", func(int, int, []byte) error {
 		k := rand.N(r.Keys)
-		value, err := s.Get(ctx, scattered(k))
+		value, err := s.Get(ctx, s.key(k))
 		if err == nil && !bytes.Equal(value, s.value(k)) {
-			err = fmt.Errorf("%s has the wrong value", scattered(k))
+			err = fmt.Errorf("%s has the wrong value", s.key(k))
 		}
 		return err
 	})

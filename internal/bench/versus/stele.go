@@ -24,6 +24,7 @@ type steleSubject struct {
 
 	network
 	routes
+	configs   []stele.Config
 	nodes     []*stele.Node
 	producers []*stele.Producer // by node
 	services  []*service.Service
@@ -62,13 +63,14 @@ func (s *steleSubject) Start(ctx context.Context, dir string, nodes, partitions 
 	}
 
 	for i, peer := range peers {
-		node, err := stele.Open(ctx, stele.Config{
+		s.configs = append(s.configs, stele.Config{
 			Cluster:        "versus",
 			Name:           peer.Name,
 			Dir:            filepath.Join(dir, peer.Name),
 			Listen:         addrs[i],
 			InitialMembers: peers,
 		})
+		node, err := stele.Open(ctx, s.configs[i])
 		if err != nil {
 			return err
 		}

@@ -54,6 +54,20 @@ func TestCommand(t *testing.T) {
 	require.Equal(t, []string{filepath.Join(dir, "last-disk.log"), filepath.Join(dir, "last-stele.log")}, left)
 }
 
+func TestRebuild(t *testing.T) {
+	longtest.Skip(t)
+	t.Parallel()
+	o, err := defaultOptions().with(strings.Fields("-mode rebuild -subjects stele -keys 300 -warmup 0 -duration 10ms"))
+	require.NoError(t, err)
+	cells, err := o.cells()
+	require.NoError(t, err)
+
+	r := newRun(cells[0], t.TempDir())
+	err = within(t.Context(), time.Minute, r.measure)
+	require.NoError(t, errors.Join(err, r.subject.Close()))
+	require.Positive(t, r.Extra["rebuild_s"])
+}
+
 // TestSubjects runs each subject's modes briefly, one after another on one cluster.
 func TestSubjects(t *testing.T) {
 	t.Parallel()

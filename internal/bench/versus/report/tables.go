@@ -59,7 +59,9 @@ func markdown(all []*workload) string {
 	for _, t := range []table{
 		machineTable(all),
 		rateTable("Blocking Produce, calls per second", blocking, p50, p99, cpu),
-		rateTable("State machines and keys, calls per second", inModes(closed, "propose", "put", "cas", "get"), p50, p99, cpu),
+		rateTable("State machines and keys, calls per second", inModes(closed, "propose", "put", "cas", "get"), p50, p99, cpu, written),
+		subjectTable("Filled stores", inModes(all, "rebuild"), column{"Puts/s", result.Rate}, p99, written,
+			extra("MiB per node", "disk_mib", 1), extra("MiB of database", "database_mib", 1), extra("Rebuild s", "rebuild_s", 1)),
 		rateTable("Writes to two topics, calls per second", inModes(closed, "transact"), p50, p99, cpu),
 		rateTable("Writes to two topics with a queue and a group: jobs per second, and the time until they start",
 			inModes(all, "transact-work"), p50, p99, cpu),

@@ -133,6 +133,8 @@ func (w *workload) modeTerms() []string {
 		terms = []string{w.Mode, size, count(w.Inflight, "writer")}
 	case "transact", "transact-work":
 		terms = []string{size, partitions, count(w.Inflight, "caller")}
+	case "rebuild":
+		terms = []string{size, count(w.Inflight, "writer")}
 	case "get":
 		terms = []string{w.Mode, size, count(w.Inflight, "reader")}
 	case "keys":
