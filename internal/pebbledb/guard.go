@@ -7,7 +7,8 @@
 //
 // Close abandons a failed database: it takes its files and directory lock away (see revocableFS),
 // and closes Pebble in the background. After Fatalf or a panic Pebble cannot be closed, and its
-// goroutines and memory remain until the process exits.
+// goroutines and memory remain until the process exits. So do they if a write is waiting at
+// L0StopWritesThreshold.
 package pebbledb
 
 import (
@@ -48,6 +49,7 @@ type Guard struct {
 	failed chan struct{} // closed when err is set
 
 	failedJobs atomic.Int64 // since a compaction last succeeded
+	compacted  notify.Signal
 
 	broken    atomic.Bool // Pebble has panicked or called Fatalf
 	closing   atomic.Bool // Pebble's Close has been called
@@ -218,6 +220,9 @@ func (g *Guard) Fail(err error) {
 // Failed returns a channel that is closed when the database fails.
 func (g *Guard) Failed() <-chan struct{} { return g.failed }
 
+// Compacted returns a channel that is closed when the next compaction succeeds.
+func (g *Guard) Compacted() <-chan struct{} { return g.compacted.Wait() }
+
 // Err returns the error that failed the database, or nil.
 func (g *Guard) Err() error {
 	g.mu.Lock()
@@ -310,6 +315,7 @@ func (g *Guard) events() *pebble.EventListener {
 		CompactionEnd: func(info pebble.CompactionInfo) {
 			if info.Err == nil {
 				g.failedJobs.Store(0)
+				g.compacted.Broadcast()
 			}
 		},
 		DataCorruption: func(info pebble.DataCorruptionInfo) {

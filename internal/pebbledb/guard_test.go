@@ -19,7 +19,7 @@ import (
 )
 
 // use opens a database, writes to it and closes it. Eight writes are enough to recycle logs and to compact.
-func use(fs *simfs.FS, writes int, settle func()) error {
+func use(fs *simfs.FS, writes int) error {
 	g := pebbledb.NewGuard(pebbledb.Config{
 		Name: "test", What: "the database", FS: fs, Logger: zap.NewNop(), ErrClosed: errors.New("closed"),
 		Corrupt: func(_ string, cause error) error { return cause },
@@ -29,40 +29,26 @@ func use(fs *simfs.FS, writes int, settle func()) error {
 	})
 	for i := 0; i < writes && err == nil; i++ {
 		err = g.Run(func() error { return db.Set(fmt.Append(nil, i%3), make([]byte, 20<<10), pebble.Sync) })
-		settle()
+		synctest.Wait()
 	}
 	return errors.Join(err, g.Close())
 }
 
-func TestOnlyALastingReadErrorFailsTheDatabase(t *testing.T) {
-	// Of each period of reads, the first ones fail.
-	run := func(failing, period int64, settle func()) (failed int64, err error) {
-		synctest.Test(t, func(t *testing.T) {
-			var reads, refused atomic.Int64
-			fs := simfs.New(1)
-			fs.SetHook(func(op simfs.Op) error {
-				if op.Kind == simfs.OpRead && strings.HasSuffix(op.Path, ".sst") && reads.Add(1)%period < failing {
-					refused.Add(1)
-					return syscall.EIO
-				}
-				return nil
-			})
-
-			err = use(fs, 100, settle)
-			time.Sleep(time.Minute)
-			failed = refused.Load()
+func TestPassingReadErrorsDoNotAddUp(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var reads, refused atomic.Int64
+		fs := simfs.New(1)
+		fs.SetHook(func(op simfs.Op) error {
+			if op.Kind == simfs.OpRead && strings.HasSuffix(op.Path, ".sst") && reads.Add(1)%100 < 30 {
+				refused.Add(1)
+				return syscall.EIO
+			}
+			return nil
 		})
-		return failed, err
-	}
 
-	failed, err := run(30, 100, synctest.Wait)
-	require.NoError(t, err)
-	require.Greater(t, failed, int64(150))
-
-	// This failure keeps Pebble's mutex until Close, so synctest.Wait might not return.
-	failed, err = run(2000, 1<<30, func() {})
-	require.ErrorIs(t, err, syscall.EIO, "after %d failed reads", failed)
-	require.Less(t, failed, int64(500))
+		require.NoError(t, use(fs, 100))
+		require.Greater(t, refused.Load(), int64(150))
+	})
 }
 
 // The disk fails for good at each step in turn. The process must survive, and synctest fails the
@@ -82,7 +68,7 @@ func TestFailedDatabaseIsClosed(t *testing.T) {
 				}
 				return nil
 			})
-			err := use(fs, 8, synctest.Wait)
+			err := use(fs, 8)
 			failed = steps.Load() >= step
 			if err != nil {
 				require.ErrorIs(t, err, syscall.EIO, "step %d", step)

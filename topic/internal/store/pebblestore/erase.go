@@ -165,6 +165,10 @@ func (e *engine) touch(key []byte) error {
 
 // apply commits a batch without a sync. All writes but those of touch go through it.
 func (e *engine) apply(b *pebble.Batch) error {
+	if err := e.awaitRoom(b.Len()); err != nil {
+		return err
+	}
+
 	e.writing.RLock()
 	defer e.writing.RUnlock()
 	return e.pebble.Apply(b, pebble.NoSync)

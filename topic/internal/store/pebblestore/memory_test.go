@@ -161,7 +161,7 @@ func TestFailedDatabaseLeavesNothingBehind(t *testing.T) {
 			// Writes wait for the failure once level 0 is at its limit and the memtables are full.
 			// A flush turns up to three memtables into one sublevel.
 			const size = 100 << 10
-			limit := 3 * 2 * congestedSublevels * int(n.memory.memtable()) / size
+			limit := 3 * (stoppedSublevels + 2) * int(n.memory.memtable()) / size
 			for i := 0; busy.engine.guard.Err() == nil; i++ {
 				require.Less(t, i, limit, fault)
 				_ = busy.Write(func(w Writer) { w.Set([]byte("k"), make([]byte, size)) })
@@ -182,6 +182,35 @@ func TestFailedDatabaseLeavesNothingBehind(t *testing.T) {
 			require.NoError(t, busy.Close())
 			require.NoError(t, idle.Close())
 			require.Nil(t, n.memory.cache)
+			time.Sleep(time.Minute)
+		})
+	}
+}
+
+func TestCommitsWaitForACompactionOrItsFailure(t *testing.T) {
+	for _, fault := range []error{nil, syscall.EIO} {
+		virtual.Test(t, func(t *testing.T) {
+			fs := simfs.New(1)
+			db := node{t, fs, NewMemory(8 << 20)}.open("a")
+			resumes := time.Now().Add(time.Second)
+			fs.SetHook(func(op simfs.Op) error {
+				if op.Kind != simfs.OpRead || !strings.HasSuffix(op.Path, ".sst") {
+					return nil
+				}
+				time.Sleep(time.Until(resumes))
+				return fault
+			})
+
+			var err error
+			commits := 0
+			for ; commits < 2*stoppedSublevels && time.Now().Before(resumes); commits++ {
+				synctest.Wait() // for the flush
+				require.NoError(t, db.Write(func(w Writer) { w.Set([]byte("k"), make([]byte, minMemtable)) }))
+				err = db.Commit([]byte("1"))
+			}
+			require.ErrorIs(t, db.Close(), fault)
+			require.ErrorIs(t, err, fault)
+			require.Equal(t, stoppedSublevels+1, commits)
 			time.Sleep(time.Minute)
 		})
 	}
