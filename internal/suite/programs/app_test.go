@@ -80,14 +80,14 @@ type application struct {
 	hung      *stele.Consumer
 
 	due          []dueValue
-	failedWrites map[stele.TopicPartition][]time.Time // since the last success
+	failedWrites map[stele.TopicPartition][]failedWrite // since the last success
 }
 
 func newApplication() *application {
 	a := &application{
 		released: make(chan struct{}), producers: map[int]*stele.Producer{}, acked: map[string][]string{},
 		attempts: map[string]int{}, handled: map[string]chan struct{}{}, offsets: map[string]stele.Offset{},
-		failedWrites: map[stele.TopicPartition][]time.Time{},
+		failedWrites: map[stele.TopicPartition][]failedWrite{},
 	}
 	a.ctx, a.cancel = context.WithCancel(context.Background())
 	a.release = sync.OnceFunc(func() { close(a.released) })
@@ -263,7 +263,7 @@ func (a *application) produce(ctx context.Context, i int, tp stele.TopicPartitio
 	a.mu.Unlock()
 	value = a.newValue(kind)
 	at, err := producer.ProduceTo(ctx, tp.Topic, tp.Partition, stele.Record{Key: []byte("key"), Value: []byte(value)})
-	a.noteWrite(tp, value, err)
+	a.noteWrite(i, tp, value, err)
 	if err == nil {
 		a.acknowledge(tp.Topic, value)
 		a.mu.Lock()

@@ -3,6 +3,7 @@
 package programs
 
 import (
+	"maps"
 	"context"
 	"slices"
 	"time"
@@ -47,14 +48,23 @@ func (o *outage) checkListed() {
 			stalled[v.at] = v.value
 		}
 	}
-	for _, tp := range o.app.unwritable() {
-		stalled[tp] = "a write"
-	}
 
 	placement := o.look().partitions
 	isDown := func(i int) bool { return slices.Contains(o.faults.down, i) }
 	for _, i := range o.faults.all(o.faults.healthy) {
 		all, err := o.c.Node(i).Problems(context.Background())
+
+		// If only a node that is cut off has tried to write, the problem of that node is the explanation.
+		listedAsDown := func(writer int) bool {
+			return writer != clientIndex && slices.ContainsFunc(all, func(p stele.Problem) bool {
+				return p.Code == "node_down" && p.Subject.Node == o.c.Config(writer).Name
+			})
+		}
+		stalled := maps.Clone(stalled)
+		for _, tp := range o.app.unwritable(listedAsDown) {
+			stalled[tp] = "a write"
+		}
+
 		for tp, what := range stalled {
 			voters := placement[tp].voters
 			live := slices.DeleteFunc(slices.Clone(voters), isDown)
@@ -84,24 +94,31 @@ func explains(p stele.Problem, topic string, majorityDead bool) bool {
 	return p.Subject.Topic == topic || slices.Contains(takerNeeds[topic], p.Subject.Topic)
 }
 
+// A failedWrite is an entry in the ledger: a node could not write to a partition.
+type failedWrite struct {
+	node int
+	at   time.Time
+}
+
 // noteWrite enters the result of a write in the ledger.
-func (a *application) noteWrite(tp stele.TopicPartition, value string, err error) {
+func (a *application) noteWrite(node int, tp stele.TopicPartition, value string, err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if err != nil {
-		a.failedWrites[tp] = append(a.failedWrites[tp], time.Now())
+		a.failedWrites[tp] = append(a.failedWrites[tp], failedWrite{node, time.Now()})
 		return
 	}
 	delete(a.failedWrites, tp)
 	a.due = append(a.due, dueValue{value, tp, time.Now()})
 }
 
-// unwritable returns the partitions in which all writes have failed for long.
-func (a *application) unwritable() (all []stele.TopicPartition) {
+// unwritable returns the partitions in which all writes have failed for long, apart from those of excused nodes.
+func (a *application) unwritable(excused func(node int) bool) (all []stele.TopicPartition) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for tp, times := range a.failedWrites {
-		if times[len(times)-1].Sub(times[0]) >= listedWithin {
+	for tp, writes := range a.failedWrites {
+		writes = slices.DeleteFunc(slices.Clone(writes), func(w failedWrite) bool { return excused(w.node) })
+		if len(writes) > 0 && writes[len(writes)-1].at.Sub(writes[0].at) >= listedWithin {
 			all = append(all, tp)
 		}
 	}
