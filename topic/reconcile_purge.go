@@ -194,7 +194,7 @@ func (rc *reconciler) purgeTopic(ctx context.Context, d *topicDir) (gone bool, e
 	}
 	if marker := local.ForeignMarker(rc.m.cfg.Store.CheckTopicDir(d.Dir)); marker != nil && !d.gone {
 		kind = marker.Kind
-		text = text + ", and " + marker.Error()
+		text += ", and " + marker.Error()
 	}
 	return true, rc.quarantine(d.TopicDir, kind, text)
 }

@@ -122,7 +122,7 @@ func (g *Gate) roundLocked(now time.Time) uint64 {
 	if now.Sub(g.since) >= remembered {
 		clear(g.allowed)
 		clear(g.appenders)
-		g.round = g.round + 1
+		g.round++
 		g.since = now
 	}
 	return g.round

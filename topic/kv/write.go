@@ -166,7 +166,7 @@ func (s *Store) Commit(ctx context.Context, ops ...Op) (Revision, error) {
 		}
 		o.op.TTL = (o.ttl + time.Millisecond - 1).Milliseconds()
 		c.Ops[i] = o.op
-		size = size + len(o.op.Key) + len(o.op.Value)
+		size += len(o.op.Key) + len(o.op.Value)
 	}
 	if size > MaxCommitSize {
 		return 0, invalid.Field("the size of ops", fmt.Sprint(size, " bytes"), fmt.Sprint("at most ", MaxCommitSize, " bytes"))

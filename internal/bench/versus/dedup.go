@@ -91,13 +91,13 @@ func (p *phase) run(ctx context.Context, r *run, d Deduplicator, withIDs bool, d
 
 // add counts a round.
 func (p *phase) add(u usage, l *load) {
-	p.seconds = p.seconds + u.seconds
-	p.cpu = p.cpu + u.cpu
-	p.busy = p.busy + u.busy
-	p.steal = p.steal + u.steal
-	p.written = p.written + u.written
-	p.device = p.device + u.device
-	p.records = p.records + l.acked.Load()
+	p.seconds += u.seconds
+	p.cpu += u.cpu
+	p.busy += u.busy
+	p.steal += u.steal
+	p.written += u.written
+	p.device += u.device
+	p.records += l.acked.Load()
 }
 
 func (s *steleSubject) SetWindow(ctx context.Context, window time.Duration) error {

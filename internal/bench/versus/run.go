@@ -100,7 +100,7 @@ func (r *run) setUsage(u usage, records int64) {
 	other := u.busy - u.cpu
 	if r.DiskLimit > 0 {
 		r.DiskCPU = u.parent / u.seconds * 100
-		other = other - u.parent
+		other -= u.parent
 	}
 	r.OtherCPU = u.percentOfMachine(other)
 	r.Steal = u.percentOfMachine(u.steal)

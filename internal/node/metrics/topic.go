@@ -82,7 +82,7 @@ func ReadReplicas(store *storage.Store, meta raftlog.Status, topics *topic.Manag
 		r.damaged += one(s.Damage != nil)
 		r.waits += one(s.RetentionWaits != "")
 		r.lag = max(r.lag, s.Lag)
-		r.messageIDs = r.messageIDs + s.MessageIDs
+		r.messageIDs += s.MessageIDs
 		r.mostMessageIDs = max(r.mostMessageIDs, s.MessageIDs)
 	}
 	return r

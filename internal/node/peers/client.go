@@ -257,8 +257,8 @@ func (c *Client) askFirst(ctx context.Context, req []byte) (a answer) {
 				answers <- answer{i, response, err}
 			})
 			hedge.Reset(backoff.Nth(asked, patience, probeTimeout))
-			asked = asked + 1
-			waiting = waiting + 1
+			asked++
+			waiting++
 		}
 
 		select {

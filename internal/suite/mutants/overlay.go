@@ -137,7 +137,7 @@ func findOnce(files []*source, e edit) (file *source, s splice, err error) {
 		for i := range len(f.words) - len(want) + 1 {
 			if got := f.words[i : i+len(want)]; slices.EqualFunc(got, want, func(a, b word) bool { return a.text == b.text }) {
 				last := got[len(got)-1]
-				n = n + 1
+				n++
 				file = f
 				s = splice{got[0].at, last.at + len(last.text), e.with}
 			}

@@ -101,9 +101,9 @@ func (h *hunt) try(ctx context.Context) error {
 	defer h.mu.Unlock()
 	h.running[t]--
 	now := h.tallies[t.String()]
-	now.Runs = now.Runs + count
-	now.Seconds = now.Seconds + time.Since(begun).Seconds()
-	h.runs = h.runs + count
+	now.Runs += count
+	now.Seconds += time.Since(begun).Seconds()
+	h.runs += count
 	if err != nil {
 		now.Failures++
 		h.failures++

@@ -50,7 +50,7 @@ func (n *inode) readAt(p []byte, off int64) (int, error) {
 			clear(rest[:k])
 		}
 		rest = rest[k:]
-		off = off + int64(k)
+		off += int64(k)
 	}
 	if len(p) < want {
 		return len(p), io.EOF
@@ -65,7 +65,7 @@ func (n *inode) write(p []byte, off int64) {
 		k := min(len(p), pageSize-in)
 		n.writePage(off/pageSize, in, p[:k])
 		p = p[k:]
-		off = off + int64(k)
+		off += int64(k)
 	}
 }
 

@@ -236,7 +236,7 @@ func (a *backupFiles) open(name string) error {
 		return fmt.Errorf("%s is empty or not a regular file", name)
 	}
 	a.sizes = append(a.sizes, info.Size())
-	a.total = a.total + info.Size()
+	a.total += info.Size()
 	return nil
 }
 

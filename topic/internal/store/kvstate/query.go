@@ -108,7 +108,7 @@ func readPage(r *pebblestore.Reader, q Request) (Response, error) {
 		it.Value = bytes.Clone(it.Value)
 		scanned += len(stored)
 		page.Items = append(page.Items, it)
-		size = size + it.Size()
+		size += it.Size()
 		return err == nil
 	})
 	return page, err

@@ -303,8 +303,8 @@ func (t *change) deleteRange(b *pebblestore.Batch, first, end string) (r Respons
 			b.Delete(expiryKey(it.Expiry, it.Key))
 		}
 		t.remove(it.Key, ActionDelete)
-		r.Index = r.Index + 1
-		size = size + len(it.Key) + len(it.Value)
+		r.Index++
+		size += len(it.Key) + len(it.Value)
 		return true
 	})
 	b.Emptied(itemKey(first), itemsEnd(end), r.Index)

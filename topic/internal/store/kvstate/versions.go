@@ -148,7 +148,7 @@ func (v *versions) missing(ops []Op, expiring bool) (keys []string, size int) {
 
 		if _, ok := v.byKey[op.Key]; !ok {
 			keys = append(keys, op.Key)
-			size = size + cost(op.Key)
+			size += cost(op.Key)
 		}
 	}
 	return keys, size

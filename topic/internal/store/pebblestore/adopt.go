@@ -72,7 +72,7 @@ func filesOf(env stores.Env) (files []string, size int64, _ error) {
 			return nil, 0, err
 		}
 		files = append(files, path)
-		size = size + info.Size()
+		size += info.Size()
 	}
 	return files, size, err
 }

@@ -143,7 +143,7 @@ func nextTables(tables []pebble.SSTableInfo, from []byte) (firsts [][]byte, end 
 		if bytes.Compare(t.Largest.UserKey, from) >= 0 && size < rewriteBytes {
 			firsts = append(firsts, slices.MaxFunc([][]byte{t.Smallest.UserKey, from}, bytes.Compare))
 			end = append(slices.Clone(t.Largest.UserKey), 0)
-			size = size + t.Size
+			size += t.Size
 		}
 	}
 	return firsts, end, size

@@ -195,7 +195,7 @@ func (r *Reader) scanStored(first, end []byte, f func(key, value []byte) bool) {
 		if steps-counted >= minGap && r.walked != nil && bytes.Compare(start, key) < 0 {
 			r.walked(gap{first: bytes.Clone(start), end: bytes.Clone(key)})
 		}
-		r.steps = r.steps + steps - counted
+		r.steps += steps - counted
 		counted = steps
 	}
 
