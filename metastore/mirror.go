@@ -197,7 +197,7 @@ func (m *mirror) poll(ctx context.Context, q mirrorRequest, timeout time.Duratio
 	defer context.AfterFunc(m.s.lifetime, cancel)()
 
 	q.since = m.s.machine.applied().Index
-	u, err := m.fetch(bounded, source, q)
+	u, err := m.s.fetchUpdate(bounded, source, q)
 	if err == nil {
 		err = m.apply(u)
 	}
@@ -220,8 +220,9 @@ func (m *mirror) poll(ctx context.Context, q mirrorRequest, timeout time.Duratio
 	return 0, err
 }
 
-func (m *mirror) fetch(ctx context.Context, source raftlog.NodeID, q mirrorRequest) (*mirrorUpdate, error) {
-	response, err := m.s.config.Caller.Call(ctx, source, MethodMirror, q.encode())
+// fetchUpdate calls MethodMirror on a member.
+func (s *Store) fetchUpdate(ctx context.Context, source raftlog.NodeID, q mirrorRequest) (*mirrorUpdate, error) {
+	response, err := s.config.Caller.Call(ctx, source, MethodMirror, q.encode())
 	if err != nil {
 		return nil, withCause(ctx, err)
 	}

@@ -160,3 +160,30 @@ func TestFilesThatStallEverywhereStopNothingElse(t *testing.T) {
 		f.OK(f.Current().ListTopics(f.Within(time.Second)))
 	})
 }
+
+// A commit checks its topics by a linearizable read. A Transform that waited for its own node's
+// disk would keep its partitions from the healthy nodes.
+func TestATransactionDoesNotWaitForItsNodesMetadata(t *testing.T) {
+	withOneLeader(t, func(c *testcluster.Cluster, f *feature.Fixture, leader int) {
+		stalled := (leader + 2) % 3
+		tr, err := c.Node(stalled).NewTransactor(f.Ctx, stele.TransactorConfig{})
+		require.NoError(f, err)
+
+		repaired := make(chan struct{})
+		defer close(repaired)
+		delayChanges(c.Member(stalled).FS, "journal", func() { <-repaired })
+		f.OK(f.Current().SetRetention(f.Ctx, "t", stele.Retention{Age: time.Hour}))
+
+		tx := tr.Begin()
+		require.NoError(f, tx.Produce(f.Ctx, "t", feature.Words("b")...))
+		require.NoError(f, tx.Commit(f.Within(15*time.Second)))
+		require.NoError(f, tx.Wait(f.Ctx))
+		require.Equal(f, "a b", f.Text("t"))
+
+		// Its own metadata still shows the topic.
+		require.NoError(f, f.Current().DeleteTopic(f.Ctx, "t"))
+		tx = tr.Begin()
+		require.NoError(f, tx.Produce(f.Ctx, "t", feature.Words("c")...))
+		require.Error(f, tx.Commit(f.Within(15*time.Second)))
+	})
+}

@@ -3,8 +3,8 @@
 package programs
 
 import (
-	"maps"
 	"context"
+	"maps"
 	"slices"
 	"time"
 

@@ -84,8 +84,14 @@ func (r *Router) Confirm(ctx context.Context, targets, tolerated []ext.Partition
 		return nil
 	}
 
+	// A Transform keeps its partitions on a node whose disk has stalled, so the read must not wait for that disk.
+	topics := make([]raftlog.Incarnation, len(targets))
+	for i, to := range targets {
+		topics[i] = to.Incarnation
+	}
+
 	retrier := request.Retrier{Clock: r.env.Clock, Again: request.Always, Life: r.env.Life}
-	if err := retrier.Do(ctx, func() error { return r.env.Meta.Barrier(ctx) }); err != nil {
+	if err := retrier.Do(ctx, func() error { return r.env.Meta.TopicBarrier(ctx, topics...) }); err != nil {
 		return err
 	}
 
