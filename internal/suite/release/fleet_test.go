@@ -34,7 +34,7 @@ func checkFleet(t *testing.T, dir string) {
 		require.NoError(t, node.WaitReady(ctx))
 		require.Len(t, node.Members(), len(nodes))
 		for _, m := range node.Members() {
-			require.Equal(t, m.Name != FixedMember, m.Disposable, m.Name)
+			require.Equal(t, m.Name != FixedMember, m.Liveness.Disposable, m.Name)
 		}
 
 		kept, err := node.Quarantine(ctx)

@@ -16,7 +16,7 @@ func writeFleet(ctx context.Context, dir string, crash bool) {
 		nodes = append(nodes, must(stele.Open(ctx, cfg)))
 	}
 
-	unmarked := func(m stele.Member) bool { return m.Name != release.FixedMember && !m.Disposable }
+	unmarked := func(m stele.Member) bool { return m.Name != release.FixedMember && !m.Liveness.Disposable }
 	await(func() bool {
 		c, err := nodes[0].DescribeCluster(ctx)
 		return err == nil && c.Version == metastore.NewestVersion && !slices.ContainsFunc(nodes[0].Members(), unmarked)
