@@ -20,6 +20,9 @@ const (
 	silenceKnownAfter = 10 * time.Second
 	// impatience is the deadline of a call that takes a few round trips.
 	impatience = 500 * time.Millisecond
+	// leaderKnownAfter is how long a replica that was cut off may not know its leader: the longest election timeout.
+	// Even the next heartbeat takes longer than impatience.
+	leaderKnownAfter = 2 * slowElectionTicks * slowTick
 )
 
 // An impatientCaller makes each call once, with a short deadline.
@@ -55,6 +58,8 @@ func (r *round) probeImpatient() {
 			if r.faulty() {
 				time.Sleep(silenceKnownAfter - r.age)
 			}
+			time.Sleep(time.Until(r.relinkedAt.Add(leaderKnownAfter)))
+
 			if c.node == nil {
 				if !c.call("connects", nil, func(ctx context.Context) (err error) {
 					c.node, err = r.connect(ctx, own, addrs)

@@ -131,6 +131,7 @@ type outage struct {
 	began  time.Time
 
 	regained   []stele.TopicPartition // had no quorum until the healing; set for the probes that follow it
+	relinkedAt time.Time              // when broken links were repaired; zero if none was
 	regainedAt time.Time              // when those probes began
 
 	mu       sync.Mutex
@@ -432,6 +433,9 @@ func (o *outage) heal() {
 	o.app.release()
 	o.dials.Clear()
 	o.c.Net.HealAll()
+	if len(o.faults.cuts)+len(o.faults.undialable) > 0 {
+		o.relinkedAt = time.Now()
+	}
 	for i := range o.c.Size() {
 		o.c.Member(i).FS.SetSize(0)
 	}
