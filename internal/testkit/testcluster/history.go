@@ -95,6 +95,7 @@ type replicaHistory struct {
 	hard    storage.HardState
 	applied raftlog.Index                  // last index released for applying, or 0
 	done    raftlog.Index                  // last index known to be applied
+	behind  bool                           // core has asked for a copy of the log
 	log     map[raftlog.Index]raftlog.Term // appended since core was opened
 	leads   raftlog.Term                   // term at the last step, if it was the leader
 	commit  raftlog.Index                  // at the last step
@@ -208,9 +209,13 @@ func (h *history) step(l *processHistory, core *raftlog.Core, s *raftlog.Status,
 		r.applied = min(r.applied, s.Applied)
 	}
 	r.done = s.Applied
-	if r.core != core && r.core != nil && s.LogStart > r.applied {
-		r.applied = s.Applied // it fell behind the leader's log start and was given a copy
+
+	// It fell behind the leader's log start and was given a copy. It asks for one by its durable commit index,
+	// so with a slow disk it may have applied entries past that start meanwhile.
+	if r.core != core && r.core != nil && (s.LogStart > r.applied || r.behind) {
+		r.applied = max(r.applied, s.Applied)
 	}
+	r.behind = s.NeedsSnapshot || (r.behind && r.core == core)
 
 	if r.core != core || r.log == nil {
 		r.core = core
