@@ -145,13 +145,14 @@ func (m *Member) Behind(s State) bool {
 
 func (m *Member) refresh() State {
 	s, err := m.State()
-	holds := m.Holds(s)
-	if err == nil {
-		m.excluded.Store(&s.Exclude)
-		m.holding.Store(&holds)
-	} else {
-		m.holding.CompareAndSwap(nil, &holds) // a failed read keeps the last decision
+	if err != nil {
+		// A failed read keeps the last decision. Without one, an archive may need every record.
+		m.holding.CompareAndSwap(nil, new(true))
+		return s
 	}
+
+	m.excluded.Store(&s.Exclude)
+	m.holding.Store(new(m.Holds(s)))
 	return s
 }
 
