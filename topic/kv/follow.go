@@ -30,12 +30,15 @@ func (s *Store) Follow(ctx context.Context, prefix string) iter.Seq2[Change, err
 			known:   map[string]Revision{},
 			doubted: map[string]Revision{},
 		}
+
 		err := f.run(ctx)
 		for errors.Is(err, ErrCompacted) || errors.Is(err, ErrUnknownRevision) {
+			// Any key may have changed or gone in the history that was missed.
 			maps.Copy(f.doubted, f.known)
 			clear(f.known)
 			err = f.run(ctx)
 		}
+
 		if err != errStopped {
 			yield(Change{}, err)
 		}
@@ -60,6 +63,7 @@ func (f *follower) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	for c, err := range f.store.Watch(ctx, f.prefix, revision) {
 		c.CaughtUp = true
 		if err != nil {
@@ -83,6 +87,7 @@ func (f *follower) list(ctx context.Context) (Revision, error) {
 		if err != nil {
 			return 0, err
 		}
+
 		c := f.differences(page)
 		if (c.CaughtUp || len(c.Events) > 0) && !f.emit(c) {
 			return 0, errStopped
@@ -102,11 +107,15 @@ func (f *follower) advance(ctx context.Context, page Page, to Revision) error {
 		if err != nil {
 			return err
 		}
+
+		// Later changes would put these keys ahead of the next page.
 		items := slices.DeleteFunc(r.Items, func(it kvstate.Item) bool { return Revision(it.Revision) > to })
 		if !yieldChanges(items, func(c Change, _ error) bool { return f.emit(c) }) {
 			return errStopped
 		}
-		if q.After = r.Revision; r.Status != kvstate.StatusMore || Revision(q.After) >= to {
+
+		q.After = r.Revision
+		if r.Status != kvstate.StatusMore || Revision(q.After) >= to {
 			return nil
 		}
 	}
@@ -122,6 +131,8 @@ func (f *follower) differences(page Page) Change {
 		delete(f.doubted, e.Key)
 		f.known[e.Key] = e.Revision
 	}
+
+	// Only a complete listing shows that a key is gone.
 	if c.CaughtUp {
 		for _, key := range slices.Sorted(maps.Keys(f.doubted)) {
 			c.Events = append(c.Events, Event{Entry: Entry{Key: key, Revision: page.Revision}, Deleted: true})

@@ -114,6 +114,7 @@ func Open(ctx context.Context, node *stele.Node, name string, cfg Config) (*Stor
 	case h != 0 && (h < kvstate.MinHistory || h > kvstate.MaxHistory):
 		return nil, invalid.Field("Config.HistoryBytes", h, "0, or 1 KiB to 1 TiB")
 	}
+
 	parts, err := node.Internals().Await(ctx, "kv.Open", since.Stores)
 	if err != nil {
 		return nil, err
@@ -122,6 +123,7 @@ func Open(ctx context.Context, node *stele.Node, name string, cfg Config) (*Stor
 	if err != nil {
 		return nil, err
 	}
+
 	s := &Store{handle.Follow(), cfg.StaleReads}
 	if cfg.HistoryBytes != 0 {
 		if _, err := s.propose(ctx, kvstate.Command{Type: kvstate.CommandConfigure, HistoryBytes: uint64(cfg.HistoryBytes)}); err != nil {
@@ -168,6 +170,7 @@ func (s *Store) GetMany(ctx context.Context, keys ...string) ([]Entry, Revision,
 	if err := s.handle.Require(ctx, since.KeyRanges); err != nil {
 		return nil, 0, err
 	}
+
 	r, err := s.query(ctx, kvstate.Request{Type: kvstate.RequestGetMany, Keys: keys}, s.stale)
 	switch {
 	case err != nil:
@@ -240,6 +243,7 @@ func (s *Store) list(ctx context.Context, prefix string, cfg ListConfig, read st
 	if cfg.Limit < 0 || cfg.Limit > kvstate.MaxLimit {
 		return Page{}, invalid.Field("ListConfig.Limit", cfg.Limit, "0 to 10000")
 	}
+
 	q := kvstate.Request{
 		Type:  kvstate.RequestList,
 		First: max(prefix, cfg.After+"\x00"),
@@ -255,7 +259,10 @@ func (s *Store) list(ctx context.Context, prefix string, cfg ListConfig, read st
 	if err != nil {
 		return Page{}, err
 	}
+
 	page := Page{Entries: entriesOf(r.Items), Revision: Revision(r.Revision)}
+
+	// Below cluster version 9, the response has the values.
 	if cfg.KeysOnly {
 		for i := range page.Entries {
 			page.Entries[i].Value = nil
@@ -281,13 +288,17 @@ func (s *Store) decode(response []byte, err error) (kvstate.Response, error) {
 	if err != nil {
 		return kvstate.Response{}, err
 	}
+
 	r, err := kvstate.DecodeResponse(response)
 	switch {
 	case err != nil:
+		// The command may have been applied, though its response is unreadable.
 		return kvstate.Response{}, raftlog.Unknown(err)
 	case r.Status == kvstate.StatusMalformed:
 		return kvstate.Response{}, errMalformed
 	}
+
+	// The handle refuses a restored store that would repeat a revision that the caller has seen.
 	newest := r.Revision
 	for i := range r.Items {
 		newest = max(newest, r.Items[i].Revision)

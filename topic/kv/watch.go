@@ -60,10 +60,12 @@ func (s *Store) watch(ctx context.Context, first, end string, after Revision, re
 	if refusal == nil && ctx == nil {
 		refusal = topic.ErrNoContext
 	}
+
 	q := kvstate.Request{First: first, End: end, After: uint64(after), Wait: kvstate.MaxWait}
 	return func(yield func(Change, error) bool) {
 		err := refusal
-		switch deliver := func(items []kvstate.Item) bool { return yieldChanges(items, yield) }; {
+		deliver := func(items []kvstate.Item) bool { return yieldChanges(items, yield) }
+		switch {
 		case err != nil:
 		case first == "": // there are no other keys
 			err = s.pollAll(ctx, q, deliver)

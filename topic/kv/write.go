@@ -55,11 +55,14 @@ func (s *Store) DeletePrefix(ctx context.Context, prefix string) (deleted int, _
 	if err := s.handle.Require(ctx, since.KeyRanges); err != nil {
 		return 0, err
 	}
+
 	for c := (kvstate.Command{Type: kvstate.CommandDeleteRange, First: prefix, End: prefixEnd(prefix)}); ; {
 		r, err := s.proposeChecked(ctx, c)
 		if err != nil && deleted > 0 {
+			// Some keys are gone, so neither Retry nor Refused would be true.
 			err = raftlog.Unknown(wire.WithoutOutcome(err))
 		}
+
 		deleted += r.Index
 		if len(r.Items) == 0 {
 			return deleted, err
@@ -78,11 +81,13 @@ func (s *Store) Modify(ctx context.Context, key string, f func(Entry) (Op, error
 	if f == nil {
 		return 0, invalid.Field("f", "nil", "a function")
 	}
+
 	for pause := new(backoff.Request); ; {
 		e, err := s.get(ctx, key, false) // f may refuse, which a stale value would not justify
 		if err != nil && err != ErrNotFound {
 			return 0, err
 		}
+
 		e.Key = key
 		op, err := f(e)
 		switch {
@@ -91,9 +96,12 @@ func (s *Store) Modify(ctx context.Context, key string, f func(Entry) (Op, error
 		case op.op.Key != key:
 			return 0, invalid.Field("the key of the Op", "another key", "the key that is modified")
 		}
+
+		// Only a conflict proves that nothing was written. After any other error, f could apply twice.
 		if revision, err := s.Commit(ctx, op.If(e.Revision)); !errors.Is(err, ErrConflict) {
 			return revision, err
 		}
+
 		// With equal pauses, the same callers would collide again.
 		if clock.Sleep(ctx, clock.System(), rand.N(pause.Next()), nil) != nil {
 			return 0, raftlog.Retry(ctx.Err())
@@ -158,6 +166,7 @@ func (s *Store) Commit(ctx context.Context, ops ...Op) (Revision, error) {
 	if len(ops) == 0 || len(ops) > MaxOps {
 		return 0, invalid.Field("the number of ops", len(ops), fmt.Sprint("1 to ", MaxOps))
 	}
+
 	c := kvstate.Command{Type: kvstate.CommandCommit, Ops: make([]kvstate.Op, len(ops))}
 	size := 0
 	for i, o := range ops {
@@ -171,10 +180,12 @@ func (s *Store) Commit(ctx context.Context, ops ...Op) (Revision, error) {
 	if size > MaxCommitSize {
 		return 0, invalid.Field("the size of ops", fmt.Sprint(size, " bytes"), fmt.Sprint("at most ", MaxCommitSize, " bytes"))
 	}
+
 	r, err := s.proposeChecked(ctx, c)
 	if r.Status != kvstate.StatusConflict {
 		return Revision(r.Revision), err
 	}
+
 	failed := c.Ops[min(r.Index, len(ops)-1)]
 	return 0, &ConflictError{failed.Key, Revision(failed.Revision), Revision(r.Revision)}
 }

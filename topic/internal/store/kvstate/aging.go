@@ -45,12 +45,16 @@ func (t *change) age(b *pebblestore.Batch, seen int64) (Status, error) {
 	if err != nil || mark.stamp != seen {
 		return StatusConflict, err
 	}
+
+	// The history up to the mark has now been kept for a whole step. Its size may have trimmed it already.
 	if mark.revision > m.floor {
 		b.DeleteRange(historyKey(m.floor+1), historyKey(mark.revision+1))
 		m.floor = mark.revision
 		m.marks = slices.DeleteFunc(m.marks, func(end uint64) bool { return end <= m.floor })
 	}
 	t.s.traces.endPart(m.revision, m.floor)
+
+	// Mark the rest for the next step. A stamp of 0 would mean that there is no mark.
 	if m.floor < m.revision {
 		b.Set([]byte{tableAge}, ageMark{m.revision, max(t.now, 1)}.encode())
 	} else {
@@ -62,9 +66,11 @@ func (t *change) age(b *pebblestore.Batch, seen int64) (Status, error) {
 // ageHistory proposes a CommandAge once per step of erasure, while there is history.
 func (s *store) ageHistory(ctx context.Context) {
 	rsm.ErasurePolls(ctx, &s.env.Env, func() {
+		// Followers wait, so that usually only the leader proposes.
 		if clock.Sleep(ctx, s.env.Clock, s.env.Standby(), nil) != nil {
 			return
 		}
+
 		due, _ := pebblestore.View(s.DB, s.ageDue) // a failed database stops the store
 		if due != nil {
 			_, _ = s.env.Handle.Propose(ctx, due.Encode()) // the next poll repeats it
@@ -78,6 +84,8 @@ func (s *store) ageDue(r *pebblestore.Reader) (*Command, error) {
 	if err != nil || m.floor == m.revision {
 		return nil, err
 	}
+
+	// A mark far in the future is due too, or a clock that was once ahead would stop erasure.
 	mark, err := readAgeMark(r)
 	steady := s.time
 	if err != nil || (mark.stamp != 0 && steady.Now().Sub(time.UnixMilli(mark.stamp)).Abs() < s.env.ErasureStep) {

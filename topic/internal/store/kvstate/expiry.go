@@ -77,10 +77,13 @@ func (s *store) checkExpiry(items []Item) error {
 	if s.caughtUp.Load() {
 		return nil
 	}
+
+	// Without a known time, Run expires no key by its date, so waiting would not help.
 	steady := s.time
 	if _, known := steady.Reached(); !known {
 		return nil
 	}
+
 	inDoubt := steady.InDoubt()
 	now := steady.Now().UnixMilli()
 	switch {
@@ -119,6 +122,8 @@ func (s *store) findOverdue(c Command) ([]Item, error) {
 			if hasPassed(it.Expiry, c.Now) {
 				found = []Item{{Key: it.Key, Revision: it.Revision}}
 			}
+
+			// Stop where deleteRange will, since later keys do not affect this command.
 			keys++
 			size += len(it.Key) + len(it.Value)
 			return err == nil && found == nil && keys < MaxDeleted && size < MaxBytes
@@ -134,11 +139,14 @@ func (s *store) proposeExpiry(ctx context.Context, now time.Time, named []Op) (m
 	if s.env.Meta.ClusterVersion() >= since.ClusterTime {
 		c = Command{Type: CommandExpireBy, Ops: named, Now: max(now.UnixMilli(), 0)}
 	}
+
 	result, err := s.env.Handle.Propose(ctx, c.Encode())
 	if err != nil {
+		// Repeating them is safe whatever the outcome, because each names its revision.
 		s.timers.Add(0, named...)
 		return false
 	}
+
 	r, err := DecodeResponse(result)
 	return err == nil && (r.Status == StatusMore || len(named) == maxExpired)
 }

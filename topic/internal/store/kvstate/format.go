@@ -116,6 +116,7 @@ func (c Command) Encode() []byte {
 	for _, op := range c.Ops {
 		size += 24 + len(op.Key) + len(op.Value)
 	}
+
 	kind := byte(c.Type)
 	if c.Checked {
 		kind |= checkedBit
@@ -125,6 +126,7 @@ func (c Command) Encode() []byte {
 		b = codec.AppendUvarints(codec.AppendBool(append(b, byte(op.Action)), op.Conditional), op.Revision, uint64(op.TTL))
 		b = codec.AppendBytes(codec.AppendBytes(b, op.Key), op.Value)
 	}
+
 	switch c.Type {
 	case CommandExpireBy, CommandAge:
 		b = codec.AppendUvarints(b, uint64(c.Now))
@@ -157,6 +159,7 @@ func decodeCommand(b []byte) (Command, error) {
 			d.Failf("op %d", i)
 		}
 	}
+
 	switch c.Type {
 	case CommandExpireBy, CommandAge:
 		c.Now = int64(d.UvarintMax(math.MaxInt64))
@@ -214,9 +217,14 @@ func decodeRequest(b []byte) (Request, error) {
 	d := codec.NewDecoder(b, errMalformed)
 	d.Version(version)
 	r := Request{
-		RequestType(d.Byte()), d.String(MaxKey + 1), d.String(MaxKey + 1), int(d.UvarintMax(MaxLimit)), d.Uvarint(),
-		time.Duration(d.UvarintMax(uint64(MaxWait.Milliseconds()))) * time.Millisecond, nil,
+		Type:  RequestType(d.Byte()),
+		First: d.String(MaxKey + 1),
+		End:   d.String(MaxKey + 1),
+		Limit: int(d.UvarintMax(MaxLimit)),
+		After: d.Uvarint(),
+		Wait:  time.Duration(d.UvarintMax(uint64(MaxWait.Milliseconds()))) * time.Millisecond,
 	}
+
 	switch {
 	case r.Type < RequestRevision || r.Type > RequestListKeys:
 		d.Failf("request %d", r.Type)

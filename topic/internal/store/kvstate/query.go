@@ -35,10 +35,13 @@ func (s *store) Query(ctx context.Context, request []byte) ([]byte, error) {
 	default:
 		r, err = pebblestore.View(s.DB, func(r *pebblestore.Reader) (Response, error) { return readPage(r, q) })
 	}
+
 	if slices.ContainsFunc(r.Items, func(it Item) bool { return it.Expiry != 0 }) {
 		if err == nil && q.Type != RequestWatch {
 			err = s.checkExpiry(r.Items)
 		}
+
+		// Expiries are stored in steady time, and returned as times of day. 0 would mean none.
 		lag := s.time.Lag()
 		for i, it := range r.Items {
 			if it.Expiry != 0 {
@@ -73,11 +76,14 @@ func readKeys(r *pebblestore.Reader, q Request) (Response, error) {
 	m, err := readMeta(r)
 	all := Response{Revision: m.revision}
 	size := 0
+
 	for i := 0; i < len(q.Keys) && err == nil; i++ {
 		it := Item{Key: q.Keys[i]}
 		if stored := r.Get(itemKey(it.Key)); stored != nil {
 			it, err = storedItem(it.Key, stored)
 		}
+
+		// A part of the keys is no answer, since the rest would be read at another revision.
 		size += len(it.Key) + len(it.Value)
 		if size > MaxBytes {
 			return Response{Status: StatusMore}, err
@@ -95,17 +101,20 @@ func readPage(r *pebblestore.Reader, q Request) (Response, error) {
 	if err != nil || q.Type == RequestRevision {
 		return page, err
 	}
+
 	r.Scan(itemKey(q.First), itemsEnd(q.End), func(key, stored []byte) bool {
 		if len(page.Items) == max(q.Limit, 1) || size >= pageBytes || scanned >= keyScanBytes {
 			page.Status = StatusMore
 			return false
 		}
+
 		var it Item
 		it, err = storedItem(string(key[1:]), stored)
 		if q.Type == RequestListKeys {
 			it.Value = nil
 		}
 		it.Value = bytes.Clone(it.Value)
+
 		scanned += len(stored)
 		page.Items = append(page.Items, it)
 		size += it.Size()
@@ -123,6 +132,7 @@ func readHistory(r *pebblestore.Reader, q Request, t *traces) (Response, error) 
 	case !m.knows(q.After):
 		return Response{Status: StatusUnknown, Revision: m.revision}, nil
 	case q.After < m.floor:
+		// Skipping trimmed history is safe only if it had nothing for this watcher.
 		if !t.untouched(q) {
 			return Response{Status: StatusCompacted, Revision: m.floor}, nil
 		}
@@ -154,11 +164,12 @@ func readHistory(r *pebblestore.Reader, q Request, t *traces) (Response, error) 
 	return page, err
 }
 
-// watch is like history, but waits for a change of the requested keys. Nothing is kept for a
+// watch is like readHistory, but waits for a change of the requested keys. Nothing is kept for a
 // watcher between its requests.
 func (s *store) watch(ctx context.Context, q Request) (Response, error) {
 	timer := s.env.Clock.NewTimer(q.Wait)
 	defer timer.Stop()
+
 	for late := false; ; {
 		w := s.watchers.add(q) // before the read, to miss no commit
 		page, err := pebblestore.View(s.DB, func(r *pebblestore.Reader) (Response, error) { return readHistory(r, q, &s.traces) })
@@ -172,10 +183,13 @@ func (s *store) watch(ctx context.Context, q Request) (Response, error) {
 				err = ctx.Err()
 			}
 		}
+
 		quiet := s.watchers.remove(w)
 		if !idle || err != nil {
 			return page, err
 		}
+
+		// Advance past the changes of other keys, so that an idle watcher stays within the history.
 		page.Revision = max(page.Revision, quiet)
 		if late {
 			return page, nil

@@ -57,11 +57,14 @@ func (m *meta) advance(revision uint64, size int) {
 		m.ends = append(m.ends, m.revision)
 	}
 	m.revision = revision
+
 	m.unmarked += uint64(size)
 	if m.unmarked >= m.historyBytes/historyParts {
 		m.marks = append(m.marks, revision)
 		m.unmarked = 0
 	}
+
+	// Whole parts are trimmed, because each deletion of a range slows reads.
 	if len(m.marks) > historyParts {
 		m.floor = m.marks[0]
 		m.marks = m.marks[1:]
@@ -114,10 +117,12 @@ func Kind(memory *pebblestore.Memory) stores.Kind {
 			if err != nil {
 				return nil, err
 			}
+
 			db, err := pebblestore.Open(env, memory)
 			if err != nil {
 				return nil, err
 			}
+
 			s := &store{DB: db, env: env, time: steady, expiryWake: make(chan struct{}, 1)}
 			if err := s.load(); err != nil {
 				_ = db.Close() // err is the cause
@@ -170,6 +175,7 @@ func (s *store) Describe(m *status.Machine) { m.Items = s.keys.Load() }
 func (s *store) Apply(e rsm.Entry) ([]byte, error) {
 	c, err := decodeCommand(e.Command)
 	if err != nil {
+		// An error would stop every replica at this command.
 		return Response{Status: StatusMalformed}.encode(), nil
 	}
 
@@ -240,10 +246,13 @@ func (t *change) write(w pebblestore.Writer, ops []Op) {
 		if op.Action == ActionCheck {
 			continue
 		}
+
+		// The old value's entry in the expiry table would otherwise delete the new one.
 		exists, expiry := t.s.versions.replaced(op.Key)
 		if expiry != 0 {
 			t.b.Delete(expiryKey(expiry, op.Key))
 		}
+
 		switch {
 		case op.Action == ActionPut:
 			t.put(op)
@@ -260,6 +269,7 @@ func (t *change) write(w pebblestore.Writer, ops []Op) {
 func (t *change) put(op Op) {
 	it := Item{Action: ActionPut, Revision: t.revision, Value: op.Value}
 	m := &t.s.meta
+
 	if op.TTL > 0 {
 		it.Expiry = max(t.now, 0) + op.TTL
 		t.b.Set(expiryKey(it.Expiry, op.Key), nil)
@@ -270,9 +280,12 @@ func (t *change) put(op Op) {
 			notify.Wake(t.s.expiryWake)
 		}
 	}
+
 	t.s.buf = appendItem(t.s.buf[:0], it)
 	t.b.Set(itemKey(op.Key), t.s.buf)
 	t.s.versions.update(op.Key, keyVersion{it.Revision, it.Expiry})
+
+	// Only the history needs the key within the item.
 	it.Key = op.Key
 	t.items = append(t.items, it)
 }
@@ -293,12 +306,15 @@ func (t *change) deleteRange(b *pebblestore.Batch, first, end string) (r Respons
 		if it, err = storedItem(string(key[1:]), stored); err != nil {
 			return false
 		}
+
+		// One change must fit in a response to a watcher. The caller continues from this key.
 		if r.Index == MaxDeleted || size >= MaxBytes {
 			r.Status = StatusMore
 			r.Items = []Item{{Key: it.Key}}
 			end = it.Key
 			return false
 		}
+
 		if it.Expiry != 0 {
 			b.Delete(expiryKey(it.Expiry, it.Key))
 		}
@@ -307,6 +323,7 @@ func (t *change) deleteRange(b *pebblestore.Batch, first, end string) (r Respons
 		size += len(it.Key) + len(it.Value)
 		return true
 	})
+
 	b.Emptied(itemKey(first), itemsEnd(end), r.Index)
 	t.record()
 	return r, err
@@ -316,6 +333,7 @@ func (t *change) deleteRange(b *pebblestore.Batch, first, end string) (r Respons
 func (t *change) expireNamed(b *pebblestore.Batch, ops []Op) {
 	t.b = b
 	for _, op := range ops {
+		// A key that was written again since the proposal has another revision, and stays.
 		if v := t.s.versions.byKey[op.Key]; v.expiry != 0 && v.revision == op.Revision {
 			t.b.Delete(expiryKey(v.expiry, op.Key))
 			t.remove(op.Key, ActionExpire)
@@ -327,6 +345,8 @@ func (t *change) expireNamed(b *pebblestore.Batch, ops []Op) {
 func (t *change) expire(b *pebblestore.Batch) (result Status, err error) {
 	t.b = b
 	m := &t.s.meta
+
+	// Starting at the earliest expiry skips the table's deleted entries.
 	first := expiryKey(m.nextExpiry, "")
 	m.nextExpiry = 0
 	b.Scan(first, []byte{tableExpiry + 1}, func(key, _ []byte) bool {
@@ -334,6 +354,8 @@ func (t *change) expire(b *pebblestore.Batch) (result Status, err error) {
 			err = damaged(errMalformed)
 			return false
 		}
+
+		// The table is in order of expiry, so the first key that stays is the next to expire.
 		expiry := int64(binary.BigEndian.Uint64(key[1:]))
 		if expiry > t.now || len(t.items) >= maxExpired {
 			m.nextExpiry = expiry
@@ -342,10 +364,12 @@ func (t *change) expire(b *pebblestore.Batch) (result Status, err error) {
 			}
 			return false
 		}
+
 		t.b.Delete(key)
 		t.remove(string(key[len(first):]), ActionExpire)
 		return true
 	})
+
 	t.record()
 	return result, err
 }
@@ -355,15 +379,18 @@ func (t *change) record() {
 	if len(t.items) == 0 {
 		return
 	}
+
 	s := t.s
 	floor := t.s.meta.floor
 	key := historyKey(t.revision)
 	s.buf = appendItems(s.buf[:0], t.items)
 	t.b.Set(key, s.buf)
+
 	s.meta.advance(t.revision, len(key)+len(s.buf))
 	if s.meta.floor != floor {
 		t.b.DeleteRange(historyKey(floor+1), historyKey(s.meta.floor+1))
 	}
+
 	for _, it := range t.items {
 		s.changed = append(s.changed, it.Key)
 		s.traces.add(it.Key, t.revision)
@@ -371,6 +398,8 @@ func (t *change) record() {
 	if s.meta.unmarked == 0 {
 		s.traces.endPart(t.revision, s.meta.floor)
 	}
+
+	// One large change must not keep its memory.
 	if cap(s.buf) > 64<<10 {
 		s.buf = nil
 	}

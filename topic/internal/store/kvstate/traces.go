@@ -52,11 +52,14 @@ func (s span) join(o span) span {
 func (t trace) halve() trace {
 	shared := make([]int, len(t)-1)
 	for i := range shared {
-		for a, b := t[i].last, t[i+1].first; shared[i] < min(len(a), len(b)) && a[shared[i]] == b[shared[i]]; {
+		a := t[i].last
+		b := t[i+1].first
+		for shared[i] < min(len(a), len(b)) && a[shared[i]] == b[shared[i]] {
 			shared[i]++
 		}
 	}
 	median := slices.Sorted(slices.Values(shared))[len(shared)/2]
+
 	joined := t[:1]
 	for i, s := range t[1:] {
 		last := &joined[len(joined)-1]
@@ -113,6 +116,7 @@ func (t *traces) add(key string, revision uint64) {
 func (t *traces) endPart(revision, floor uint64) {
 	t.parts = append(t.parts, part{t.current, revision})
 	t.current = nil
+
 	for len(t.parts) > 0 && t.parts[0].end <= floor {
 		next := *t.trimmed.Load()
 		next.trace = slices.Clone(next.trace)
@@ -135,5 +139,7 @@ func (t *traces) untouched(q Request) bool {
 			return false
 		}
 	}
+
+	// Nothing is known of the changes before this replica started.
 	return q.After >= all.since
 }

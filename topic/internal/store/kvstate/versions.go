@@ -46,6 +46,7 @@ func (s *store) Prepare(commands iter.Seq[[]byte]) error {
 		return nil
 	}
 	v.prepared = v.lookups
+
 	var ops []Op
 	room := s.CacheBytes() / 2
 	for command := range commands {
@@ -53,6 +54,8 @@ func (s *store) Prepare(commands iter.Seq[[]byte]) error {
 		if err != nil {
 			continue // Apply reports it
 		}
+
+		// More keys than fit would be evicted before their commands are applied.
 		for _, op := range c.Ops {
 			room -= cost(op.Key)
 		}

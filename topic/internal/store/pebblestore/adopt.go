@@ -39,6 +39,8 @@ func (m *Memory) attach(env stores.Env, keepOwn int64) (_ *engine, prefix []byte
 	}
 
 	prefix = prefixOf(env.FS.PathBase(env.Dir))
+
+	// The store's own files are removed only once their copy is durable.
 	if len(files) > 0 {
 		if err = m.adopt(env, shared, prefix); err == nil {
 			files, _, err = filesOf(env) // opening the database has changed them
@@ -92,6 +94,8 @@ func (m *Memory) openOwn(env stores.Env, stays bool) (*engine, error) {
 func (m *Memory) adopt(env stores.Env, shared *engine, prefix []byte) error {
 	m.adopting.Lock()
 	defer m.adopting.Unlock()
+
+	// A position proves an earlier copy complete. Some of the store's own files may be gone by now.
 	if position, err := shared.position(prefix); err != nil {
 		return err
 	} else if position == nil {
@@ -103,6 +107,7 @@ func (m *Memory) adopt(env stores.Env, shared *engine, prefix []byte) error {
 			return err
 		}
 	}
+
 	return shared.guard.Run(shared.pebble.Flush)
 }
 
@@ -113,6 +118,8 @@ func copyKeys(from, to *engine, prefix []byte) error {
 	if err == nil {
 		err = to.guard.Run(func() error { return to.clear(prefix) })
 	}
+
+	// A source without a position is itself incomplete, so nothing of it is copied.
 	for next := firstKey; next != nil && position != nil && err == nil; {
 		b := newBatch(new(pebble.Batch), prefix)
 		next, err = pebbledb.Query(from.guard, func() (rest []byte, _ error) {
@@ -125,6 +132,7 @@ func copyKeys(from, to *engine, prefix []byte) error {
 				b.Set(key, value)
 				return true
 			})
+
 			if rest == nil {
 				b.Set(positionKey, position)
 			}

@@ -69,6 +69,7 @@ func (r *Reader) PeekAll(keys [][]byte, f func(i int, value []byte)) {
 	if r.err != nil {
 		return
 	}
+
 	// Get ignores the filters of the last level, so it reads a block for every absent key.
 	it, err := r.from.NewIter(&pebble.IterOptions{UseL6Filters: true})
 	if err != nil {
@@ -76,6 +77,7 @@ func (r *Reader) PeekAll(keys [][]byte, f func(i int, value []byte)) {
 		return
 	}
 	defer func() { r.fail(it.Close()) }()
+
 	for i := 0; i < len(keys) && r.err == nil; i++ {
 		if !it.SeekPrefixGE(r.stored(keys[i])) { // a key is its own prefix
 			r.fail(it.Error())

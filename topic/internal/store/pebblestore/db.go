@@ -54,6 +54,7 @@ func Open(env stores.Env, memory *Memory) (*DB, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	position, err := e.position(prefix)
 	if position == nil && err == nil {
 		// An interrupted Restore may have left keys. New ones survive a crash only if env.Dir does.
@@ -63,6 +64,7 @@ func Open(env stores.Env, memory *Memory) (*DB, error) {
 		_ = memory.release(e, false) // err is the cause
 		return nil, err
 	}
+
 	db := &DB{
 		engine:  e,
 		prefix:  prefix,
@@ -75,6 +77,7 @@ func Open(env stores.Env, memory *Memory) (*DB, error) {
 		generation: new(generation),
 	}
 	db.gaps.hints = make(chan gap, maxHints)
+
 	memory.stores.Add(1)
 	db.running.Go(func() {
 		if err := e.guard.Run(db.runUpdates); err != nil {
@@ -121,6 +124,7 @@ func (db *DB) update(f func() error) error {
 	case <-db.engine.guard.Failed():
 		return db.engine.guard.Err()
 	}
+
 	select {
 	case <-db.updated:
 		if !notify.Closed(db.engine.guard.Failed()) {
@@ -236,6 +240,7 @@ func (db *DB) Get(key []byte) ([]byte, error) {
 			return value, r.err
 		})
 	})
+
 	switch {
 	case notify.Closed(db.engine.guard.Failed()):
 		return nil, db.engine.guard.Err()
@@ -274,6 +279,8 @@ func (db *DB) captureWithGaps() (*pebble.Snapshot, *gapList, error) {
 		case attempts == 1:
 			return s, nil, nil
 		}
+
+		// A commit came in between, so the gaps might hide keys of this state.
 		if err := s.Close(); err != nil {
 			return nil, nil, err
 		}
@@ -290,10 +297,13 @@ func (db *DB) Commit(position []byte) error {
 	return db.update(func() error {
 		b := db.pending()
 		defer db.discard()
+
+		// One batch holds both, so after a crash the position matches the keys.
 		b.Set(positionKey, position)
 		if b.err != nil {
 			return b.err
 		}
+
 		if err := db.apply(b); err != nil {
 			return err
 		}

@@ -174,6 +174,8 @@ func (e *engine) clear(prefix []byte) error {
 	if err != nil {
 		return err
 	}
+
+	// A store's own database has an empty prefix, which has no end. So the range ends after the last key.
 	var end []byte
 	if it.Last() {
 		end = append(append(end, it.Key()...), 0)
@@ -181,11 +183,13 @@ func (e *engine) clear(prefix []byte) error {
 	if err := it.Close(); err != nil || end == nil {
 		return err
 	}
+
 	size, err := e.pebble.EstimateDiskUsage(prefix, end)
 	if err == nil {
 		b := new(pebble.Batch)
 		err = cmp.Or(b.DeleteRange(prefix, end, nil), e.apply(b))
 	}
+
 	if err == nil && size >= worthCompacting {
 		// Pebble would keep much of the range until there are other writes, as it does if this fails.
 		go e.guard.Run(func() error { return e.pebble.Compact(e.lifetime, prefix, end, false) })
@@ -200,11 +204,14 @@ func (e *engine) clearOrphans() error {
 	for _, name := range names {
 		live[string(prefixOf(name))] = true
 	}
+
+	// After a failed listing nothing is deleted, since every store would seem to be gone.
 	for next := []byte{}; next != nil && err == nil; {
 		var key []byte
 		if key, err = e.first(next); key == nil {
 			break
 		}
+
 		prefix := key[:min(len(key), prefixLen)]
 		next = PrefixEnd(prefix)
 		if !live[string(prefix)] {

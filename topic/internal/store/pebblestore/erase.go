@@ -29,6 +29,7 @@ const (
 func (m *Memory) Erase(env ext.Env, fs storage.FS, dir string) {
 	late := env.Problems.Track(problem.ErasureLate)
 	defer late.End()
+
 	for pause := 30 * time.Second; clock.Sleep(env.Life, env.Clock, pause, nil) == nil; pause = time.Minute {
 		engines, err := m.acquireAll(env, fs, dir)
 		for _, e := range engines {
@@ -52,6 +53,7 @@ func (m *Memory) acquireAll(env ext.Env, fs storage.FS, dir string) (all []*engi
 		}
 		all = append(all, e)
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, e := range m.own {
@@ -67,9 +69,12 @@ func (e *engine) rewriteIfDue(env ext.Env) error {
 	if began.Sub(e.rewritten(path)).Abs() < env.ErasureStep {
 		return nil
 	}
+
+	// A deletion erases a value only once it has left the memtable.
 	if err := e.guard.Run(e.pebble.Flush); err != nil {
 		return err
 	}
+
 	// Higher keys are newer than this rewrite, which would never end if it followed them.
 	last, err := pebbledb.Query(e.guard, e.lastInTables)
 	if err != nil {
@@ -80,6 +85,8 @@ func (e *engine) rewriteIfDue(env ext.Env) error {
 			return err
 		}
 	}
+
+	// Values that were deleted during the rewrite may remain, so its start is what counts.
 	f, err := e.fs.Create(path, vfs.WriteCategoryUnspecified)
 	if err != nil {
 		return err
@@ -123,9 +130,12 @@ func (e *engine) rewrite(env ext.Env, from []byte) (next []byte, _ error) {
 	if end == nil {
 		return nil, nil
 	}
+
+	// The old tables stay until the new ones are complete, and must not fill the disk meanwhile.
 	if disk, err := e.fs.GetDiskUsage(e.dir); err == nil && disk.AvailBytes < 2*size {
 		return nil, fmt.Errorf("it needs %d MiB of free disk space", 2*size>>20+1)
 	}
+
 	// Compact leaves a table of the last level alone unless a newer one overlaps it.
 	for _, key := range firsts {
 		if err := e.touch(key); err != nil {
@@ -151,8 +161,10 @@ func nextTables(tables []pebble.SSTableInfo, from []byte) (firsts [][]byte, end 
 
 // touch writes a key's current value again, or its absence.
 func (e *engine) touch(key []byte) error {
+	// A commit between the read and the write would be undone.
 	e.writing.Lock()
 	defer e.writing.Unlock()
+
 	value, closer, err := e.pebble.Get(key)
 	if errors.Is(err, pebble.ErrNotFound) {
 		return e.pebble.Delete(key, pebble.NoSync)

@@ -50,6 +50,7 @@ func (l gapList) with(g gap) gapList {
 		i := rand.N(len(l))
 		l = slices.Delete(l, i, i+1)
 	}
+
 	i := l.from(g.first)
 	j := i
 	for ; j < len(l) && bytes.Compare(l[j].first, g.end) < 0; j++ {
@@ -82,6 +83,7 @@ func (g *gaps) fill(key []byte) {
 	if i == len(g.pending) || bytes.Compare(key, g.pending[i].first) < 0 {
 		return
 	}
+
 	old := g.pending[i]
 	after := keyAfter(key)
 	g.changed = true
@@ -89,6 +91,7 @@ func (g *gaps) fill(key []byte) {
 	if bytes.Equal(after, old.end) {
 		g.pending = slices.Delete(g.pending, i, i+1)
 	}
+
 	// Rising keys would fill the list with the useless gaps between them.
 	if !bytes.Equal(key, old.first) && (!old.rest || len(g.pending) < maxGaps/2) {
 		g.pending = g.pending.with(gap{first: old.first, end: after[:len(key)]})

@@ -64,11 +64,13 @@ func (m *Memory) openLocked(fs storage.FS, dir string, logger *zap.Logger, memta
 		m.cache = pebble.NewCache(m.budget/6 - recent) // Pebble subtracts the memtables
 		m.presence = &presenceTable{cache: m.cache, bytes: int(m.budget / 32)}
 	}
+
 	e, err := openEngine(fs, dir, logger, m.cache, memtable)
 	if err != nil {
 		m.noteClosedLocked()
 		return nil, err
 	}
+
 	e.users = 1
 	e.recent = m.recent
 	e.presence = m.presence
@@ -90,6 +92,7 @@ func (m *Memory) noteClosedLocked() {
 func (m *Memory) acquire(fs storage.FS, dir string, logger *zap.Logger) (*engine, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	if m.shared != nil && m.shared.guard.Err() != nil {
 		_ = m.closeSharedLocked(false) // its users report the failure
 	}
@@ -97,6 +100,7 @@ func (m *Memory) acquire(fs storage.FS, dir string, logger *zap.Logger) (*engine
 		m.shared.users++
 		return m.shared, nil
 	}
+
 	e, err := m.openLocked(fs, dir, logger, m.memtable())
 	if err == nil {
 		if err = e.guard.Run(e.clearOrphans); err == nil {
@@ -106,6 +110,8 @@ func (m *Memory) acquire(fs storage.FS, dir string, logger *zap.Logger) (*engine
 		_ = e.close(false) // err is the cause
 		m.noteClosedLocked()
 	}
+
+	// Nothing is lost, because each store is rebuilt from its topic.
 	if errors.Is(err, stores.ErrDamaged) {
 		err = errors.Join(err, stores.RemoveDir(fs, dir))
 	}
@@ -117,10 +123,12 @@ func (m *Memory) acquire(fs storage.FS, dir string, logger *zap.Logger) (*engine
 func (m *Memory) release(e *engine, flush bool) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	e.users--
 	if e.users > 0 {
 		return e.guard.Err()
 	}
+
 	defer m.noteClosedLocked()
 	if e == m.shared {
 		return m.closeSharedLocked(flush)
@@ -133,6 +141,8 @@ func (m *Memory) release(e *engine, flush bool) error {
 func (m *Memory) closeSharedLocked(flush bool) error {
 	e := m.shared
 	m.shared = nil
+
+	// A database that cannot be read does not count as empty.
 	key, err := pebbledb.Query(e.guard, func() ([]byte, error) { return e.first(nil) })
 	empty := key == nil && err == nil
 	if err = cmp.Or(e.close(flush && !empty), err); empty || errors.Is(err, stores.ErrDamaged) {
