@@ -17,7 +17,7 @@ import (
 //	6  types up to 70   swapping settings, copying replicas; new commands in stores and queues
 //	7  type 71          new commands in stores and queues
 //	8  types up to 75   disposable members, preferred leaders
-//	9  later types      placement that avoids members, request IDs
+//	9  types up to 78   placement that avoids members, request IDs
 //
 // A command is not proposed before the cluster has its version. If one reaches the log anyway,
 // it is rejected at apply, but builds that do not know its type can no longer use the state.
@@ -39,7 +39,7 @@ var newestAt = [NewestVersion + 1]CommandType{
 	6: typeCopyReplicas,
 	7: typeVersion7,
 	8: typeAdmitDisposable,
-	9: NewestCommand,
+	9: typeIdentified,
 }
 
 // VersionOf returns the highest cluster version supported by a build with the given newest

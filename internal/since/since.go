@@ -93,7 +93,7 @@ const (
 	StateLoads        = 8 // loading existing state into an empty state machine
 )
 
-// Cluster version 9, not yet released.
+// Cluster version 9, supported from release 0.7.0.
 const (
 	SnapshotNotices = 9 // a replica claims a snapshot that is due, and says if it fails
 	KeyListings     = 9 // listing the keys of a store without transferring their values
