@@ -124,7 +124,8 @@ type MemberChange struct{ From, To Member }
 // Kinds lists what changed, in lifecycle order. There may be several kinds, because events are
 // coalesced.
 func (c MemberChange) Kinds() (kinds []MemberChangeKind) {
-	from, to := c.From, c.To
+	from := c.From
+	to := c.To
 	add := func(is bool, kind MemberChangeKind) {
 		if is {
 			kinds = append(kinds, kind)

@@ -93,7 +93,8 @@ func (l *heldListener) Close() error {
 }
 
 func sameSecret(a, b []byte) bool {
-	x, y := sha256.Sum256(a), sha256.Sum256(b)
+	x := sha256.Sum256(a)
+	y := sha256.Sum256(b)
 	return subtle.ConstantTimeCompare(x[:], y[:]) == 1
 }
 

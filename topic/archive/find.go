@@ -59,7 +59,8 @@ type Query struct {
 func (q *Query) UnmarshalText(text []byte) error {
 	history, point, named := strings.Cut(string(text), "@")
 	if !named {
-		history, point = "", history
+		point = history
+		history = ""
 	}
 	parsed := Query{History: history, Discard: q.Discard}
 

@@ -188,7 +188,8 @@ func (c *client) sample(ctx context.Context, h *inventory, before time.Time) (po
 		wanted = nil
 		sorted = slices.Sorted(maps.Keys(read))
 		for i, index := range sorted[1:] {
-			a, b := read[sorted[i]], read[index]
+			a := read[sorted[i]]
+			b := read[index]
 			unknown := a.damage != nil || b.damage != nil
 			passed := a.Until.After(before) != b.Until.After(before)
 			if unknown || passed || b.Until.Before(a.Until) {

@@ -316,7 +316,8 @@ func (h *header) readSettings(d *codec.Decoder) {
 			d.Failf("setting %d of topic %d is out of range or order", key, i)
 			return
 		}
-		last[0], last[1] = i, key
+		last[0] = i
+		last[1] = key
 
 		c := &h.topics[i].config
 		before := *c

@@ -104,7 +104,8 @@ func (c *Consumer) comeBack() {
 
 // process calls a handler for r, and counts the result.
 func (c *Consumer) process(ctx context.Context, site *hostcall.Site, r *Record, f func(context.Context) error) (timedOut bool, err error) {
-	if p, handler := c.service.env.Propagator, f; p != nil {
+	if p := c.service.env.Propagator; p != nil {
+		handler := f
 		f = func(ctx context.Context) error {
 			return p.Process(ctx, c.cfg.Group, r.Topic, topic.Position{Partition: r.Partition, Offset: r.Offset}, &r.Record, handler)
 		}

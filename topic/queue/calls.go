@@ -280,14 +280,16 @@ func (q *Queue) answer(cq *callQueue, calls []*call, r reply) (spare []Message, 
 		c.more = r.more
 		c.err = r.err
 		if r.err == nil {
-			c.verdicts, r.verdicts = r.verdicts[:len(c.acks)], r.verdicts[len(c.acks):]
+			c.verdicts = r.verdicts[:len(c.acks)]
+			r.verdicts = r.verdicts[len(c.acks):]
 		}
 
 		if c.abandoned {
 			abandoned++
 		} else {
 			n := min(c.limit, len(r.messages))
-			c.messages, r.messages = r.messages[:n:n], r.messages[n:]
+			c.messages = r.messages[:n:n]
+			r.messages = r.messages[n:]
 			cq.asleep.Add(1)
 			close(c.done)
 		}

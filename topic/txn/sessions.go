@@ -92,7 +92,8 @@ func (s *sessions) list(ctx context.Context) error {
 	}
 	n := uint64(len(t.Partitions))
 	s.all = nil
-	for i, start := uint64(0), s.service.env.Rand()%n; i < n; i++ {
+	start := s.service.env.Rand() % n
+	for i := range n {
 		at := ext.Partition{Incarnation: t.Incarnation, Index: uint32((start + i) % n)}
 		s.all = append(s.all, at)
 		if s.homes[at] == nil {

@@ -21,7 +21,8 @@ import (
 // Send carries a frame of raft messages.
 func (n *Network) Send(to raftlog.NodeID, class uint8, frame []byte) {
 	if rt := n.prober.route(to); rt != nil && rt.via != 0 {
-		to, frame = rt.via, envelope{hop: toRelay, to: to}.wrap(frame)
+		frame = envelope{hop: toRelay, to: to}.wrap(frame)
+		to = rt.via
 	}
 	if addr, ok := n.Addr(to); ok {
 		n.Transport.Send(addr, transport.Class(class), frame)

@@ -62,7 +62,8 @@ func (r Reading) Cutoff(age time.Duration) int64 {
 func (r Reading) Since(t time.Time) time.Duration {
 	then := instantOf(t)
 	wall := r.wall().earliest
-	end, passed := r.line.steady.earliest, time.Duration(0) // wall was the time at end, passed ago
+	end := r.line.steady.earliest
+	passed := time.Duration(0) // wall was the time at end, passed ago
 	otherwise := min(wall-then, 0)
 
 	for _, s := range slices.Backward(r.line.steps) {

@@ -171,7 +171,9 @@ func (p *Partition) searchEpoch(epoch uint32, lo, hi storage.Offset) (storage.Of
 // those that are not stored in the state yet.
 func (p *Partition) UnsavedBoundaries(current uint32) (marks []ext.Mark, err error) {
 	log := p.group.Log()
-	start, end := log.Start(), log.NextOffset()
+	start := log.Start()
+	end := log.NextOffset()
+
 	for epoch := ext.EpochOf(start.Term); epoch < current && end > 0; epoch++ {
 		m := ext.Mark{Epoch: epoch}
 		stored := false

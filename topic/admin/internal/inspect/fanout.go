@@ -19,7 +19,9 @@ func (a *attachment) command(data []byte) {
 	}
 	switch d := codec.NewDecoder(data[83:], topic.ErrCorruptBatch); data[82] {
 	case 1:
-		if revision, epoch := d.Uvarint(), d.Uvarint(); revision > a.revision {
+		revision := d.Uvarint()
+		epoch := d.Uvarint()
+		if revision > a.revision {
 			a.revision = revision
 			a.open = epoch != 0
 			if a.open && epoch != a.epoch {

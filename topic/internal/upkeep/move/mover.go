@@ -3,6 +3,7 @@ package move
 
 import (
 	"context"
+	"encoding/binary"
 	"fmt"
 	"slices"
 	"sync"
@@ -348,9 +349,7 @@ func (w *moveWork) changeID(ch *raftlog.Change, rand func() uint64) raftlog.Chan
 	if change := fmt.Sprint(ch.Learners, ch.Voters, ch.Remove); change != w.change {
 		w.change = change
 		for i := 0; i < len(w.id); i += 8 {
-			for k, v := 0, rand(); k < 8; k, v = k+1, v>>8 {
-				w.id[i+k] = byte(v)
-			}
+			binary.LittleEndian.PutUint64(w.id[i:], rand())
 		}
 	}
 	return w.id

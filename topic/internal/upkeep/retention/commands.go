@@ -95,7 +95,8 @@ func splitBytes(segments []storage.SegmentInfo, commands []int64, keep int64, he
 	}
 
 	n = keptBytes(ofRecords, keep)
-	for i, over := n, keptBytes(ofCommands, max(keep, minCommandBytes)); i < over; i++ {
+	over := keptBytes(ofCommands, max(keep, minCommandBytes))
+	for i := n; i < over; i++ {
 		// Excess commands remove a segment only if it has no records, or none that is still needed.
 		if segments[i+1].Offset <= max(held, segments[n].Offset) {
 			n = i + 1
