@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/kvtools/valkeyrie v1.0.0
-	github.com/stelelog/stele v0.0.0-20261226101413-67a0c0f38abe
+	github.com/stelelog/stele v0.0.0-20261231123311-637aec9ee25c
 	github.com/stretchr/testify v1.12.1
 )
 
