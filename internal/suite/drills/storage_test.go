@@ -7,7 +7,9 @@ import (
 	"errors"
 	"io"
 	"path"
+	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -16,7 +18,9 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
+	"github.com/stelelog/stele/topic/kv"
 	"github.com/stelelog/stele/topic/state"
 )
 
@@ -82,6 +86,9 @@ var storageDrills = []drill{{
 		}
 	},
 }, {
+	code: "machine_stopped", subject: stele.ProblemSubject{Node: "node-1", Topic: "_stele.kv.keys"}, detail: syscall.EIO.Error(),
+	cause: breakTables, skip: longtest.Skip,
+}, {
 	code: "data_quarantined", subject: stele.ProblemSubject{Node: "node-1"}, detail: "misnamed",
 	cause: func(t *testing.T) (*stele.Node, func()) {
 		c := startSimulated(t, 3, nil)
@@ -101,6 +108,39 @@ var storageDrills = []drill{{
 		}
 	},
 }}
+
+// breakTables makes the tables of one node's stores unreadable. It writes enough for them to be compacted.
+func breakTables(t *testing.T) (*stele.Node, func()) {
+	c := startSimulated(t, 3, func(cfg *stele.Config) { cfg.MemoryBytes = 128 << 20 })
+	store, err := kv.Open(t.Context(), c.Node(0), "keys", kv.Config{})
+	require.NoError(t, err)
+
+	disk := c.Member(1).FS
+	disk.SetHook(func(op simfs.Op) error {
+		if op.Kind == simfs.OpRead && strings.Contains(op.Path, "/state/") && strings.HasSuffix(op.Path, ".sst") {
+			return syscall.EIO
+		}
+		return nil
+	})
+
+	var last kv.Revision
+	for range 200 {
+		last, err = store.Put(t.Context(), "key", make([]byte, 256<<10))
+		require.NoError(t, err, "the other copies serve the store")
+	}
+
+	return c.Node(0), func() {
+		disk.SetHook(nil)
+		c.Close(1)
+		c.Start(1)
+
+		store, err := kv.Open(t.Context(), c.Node(1), "keys", kv.Config{})
+		require.NoError(t, err)
+		entry, err := store.Get(t.Context(), "key")
+		require.NoError(t, err)
+		require.Equal(t, last, entry.Revision)
+	}
+}
 
 var errBroken = errors.New("broken by the drill")
 
