@@ -275,10 +275,15 @@ func TestRecurringItemsResumeAfterAFastClock(t *testing.T) {
 					}
 
 					// The time that the clocks had shown comes.
-					before := len(s.Read("old"))
-					s.setClocks(time.Until(slices.MaxFunc(s.occurrences("old"), time.Time.Compare)) - 50*time.Second)
+					shown := slices.MaxFunc(s.occurrences("old"), time.Time.Compare)
+					s.setClocks(time.Until(shown) - 50*time.Second)
 					virtual.Sleep(80 * time.Second)
-					require.Greater(s, len(s.Read("old")), before+3)
+
+					// How many of these were delivered early depends on when the clocks were set.
+					all := s.occurrences("old")
+					for d := -50 * time.Second; d <= 20*time.Second; d += 10 * time.Second {
+						require.Contains(s, all, shown.Add(d))
+					}
 					s.requireNoRepeat("old")
 					s.requireNoRepeat("new")
 				})
