@@ -20,9 +20,12 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/testmain"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 )
+
+func TestMain(m *testing.M) { testmain.Virtual(m) }
 
 // lastRelease is the one whose directories the quick suite opens.
 const lastRelease = "9a258495"

@@ -26,6 +26,9 @@ func Run(m *testing.M) {
 // their goroutines are runnable at once, and passing them between threads costs more than it
 // gains, so the quick suite uses one thread. The long suite, benchmarks, -cpu and the variable
 // GOMAXPROCS still get what they ask for.
+//
+// One thread also avoids a rare crash of the race detector, "ThreadSanitizer: CHECK failed", since the
+// timers of a bubble share one of its contexts: https://go.dev/issue/78156.
 func Virtual(m *testing.M) {
 	flag.Parse()
 	if longtest.Quick() && os.Getenv("GOMAXPROCS") == "" && !isSet("test.bench") && !isSet("test.cpu") && !isSet("test.fuzz") {
