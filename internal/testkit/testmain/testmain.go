@@ -27,7 +27,7 @@ func Run(m *testing.M) {
 // gains, so the quick suite uses one thread. The long suite, benchmarks, -cpu and the variable
 // GOMAXPROCS still get what they ask for.
 //
-// One thread also avoids a rare crash of the race detector, "ThreadSanitizer: CHECK failed", since the
+// One thread also avoids a rare crash of the race detector with "CHECK failed", since the
 // timers of a bubble share one of its contexts: https://go.dev/issue/78156.
 func Virtual(m *testing.M) {
 	flag.Parse()
