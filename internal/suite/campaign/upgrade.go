@@ -17,8 +17,8 @@ import (
 const (
 	upgradeName = "upgrade"
 	// oldCommit is the last release, and oldVersion its newest cluster version.
-	oldCommit  = "9a258495"
-	oldVersion = 8
+	oldCommit  = "c964a50f"
+	oldVersion = 9
 )
 
 // buildOld builds the program of an earlier release from the history of the
