@@ -9,7 +9,10 @@ import (
 
 // A Network connects dialers to listeners by address. The zero value is ready to use, and it is safe
 // for concurrent use.
-type Network struct{ listeners sync.Map }
+type Network struct {
+	listeners sync.Map // of *listener, by address
+	machines  sync.Map // of *machine, by address
+}
 
 type addr string
 
@@ -49,9 +52,21 @@ func (accepted) RemoteAddr() net.Addr { return addr("dialer:1") }
 
 // Dial connects to the listener at an address.
 func (n *Network) Dial(ctx context.Context, _, address string) (net.Conn, error) {
+	return n.dial(ctx, new(machine), address)
+}
+
+// DialFrom returns a function like Dial, whose connections use the link of the machine with an address.
+func (n *Network) DialFrom(from string) func(ctx context.Context, network, address string) (net.Conn, error) {
+	return func(ctx context.Context, _, address string) (net.Conn, error) {
+		return n.dial(ctx, n.machine(from), address)
+	}
+}
+
+func (n *Network) dial(ctx context.Context, from *machine, address string) (net.Conn, error) {
 	if v, ok := n.listeners.Load(address); ok {
 		l := v.(*listener)
-		mine, theirs := Pipe()
+		to := n.machine(address)
+		mine, theirs := pipe(route{&from.up, &to.down}, route{&to.up, &from.down})
 		select {
 		case l.conns <- accepted{theirs}:
 			return mine, nil

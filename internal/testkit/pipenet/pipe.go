@@ -4,27 +4,36 @@ package pipenet
 import (
 	"io"
 	"net"
+	"slices"
 	"sync"
 	"time"
+
+	"github.com/stelelog/stele/internal/clock"
 )
 
 // Pipe is like net.Pipe, but writes do not wait for reads. TLS needs this when both
 // sides write at once.
-func Pipe() (net.Conn, net.Conn) {
-	x, y := newHalf(), newHalf()
+func Pipe() (net.Conn, net.Conn) { return pipe(nil, nil) }
+
+func pipe(there, back route) (net.Conn, net.Conn) {
+	x := newHalf(back)
+	y := newHalf(there)
 	return &bufferedConn{in: x, out: y}, &bufferedConn{in: y, out: x}
 }
 
 type half struct {
+	route route
+
 	mu      sync.Mutex
 	changed sync.Cond
 	buf     []byte
+	arrived int  // the bytes of buf that can be read; the others are still travelling
 	ended   bool // the writer has closed
 	dead    bool // the reader has closed
 }
 
-func newHalf() *half {
-	h := &half{}
+func newHalf(r route) *half {
+	h := &half{route: r}
 	h.changed.L = &h.mu
 	return h
 }
@@ -42,7 +51,7 @@ func (c *bufferedConn) Read(b []byte) (int, error) {
 	h := c.in
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for len(h.buf) == 0 && !h.ended && !h.dead {
+	for h.arrived == 0 && (!h.ended || len(h.buf) > 0) && !h.dead {
 		h.changed.Wait()
 	}
 	switch {
@@ -51,30 +60,50 @@ func (c *bufferedConn) Read(b []byte) (int, error) {
 	case len(h.buf) == 0:
 		return 0, io.EOF
 	}
-	n := copy(b, h.buf)
+	n := copy(b, h.buf[:h.arrived])
+	h.arrived -= n
 	h.buf = h.buf[n:]
 	return n, nil
 }
 
-func (c *bufferedConn) Write(b []byte) (int, error) {
-	h := c.out
+func (c *bufferedConn) Write(b []byte) (n int, _ error) {
+	for packet := range slices.Chunk(b, packetBytes) {
+		if err := c.out.send(packet); err != nil {
+			return n, err
+		}
+		n += len(packet)
+	}
+	return n, nil
+}
+
+func (h *half) send(packet []byte) error {
+	size := len(packet)
+	delay := h.route.send(size)
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.ended || h.dead {
-		return 0, net.ErrClosed
+		return net.ErrClosed
 	}
-	h.buf = append(h.buf, b...)
-	h.changed.Broadcast()
-	return len(b), nil
-}
 
-func (c *bufferedConn) Close() error {
-	c.out.end(func(h *half) { h.ended = true })
-	c.in.end(func(h *half) { h.dead = true })
+	h.buf = append(h.buf, packet...)
+	if delay > 0 {
+		clock.System().AfterFunc(delay, func() { h.change(func(h *half) { h.arrived += size }) })
+		return nil
+	}
+
+	h.arrived += size
+	h.changed.Broadcast()
 	return nil
 }
 
-func (h *half) end(how func(*half)) {
+func (c *bufferedConn) Close() error {
+	c.out.change(func(h *half) { h.ended = true })
+	c.in.change(func(h *half) { h.dead = true })
+	return nil
+}
+
+func (h *half) change(how func(*half)) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	how(h)
