@@ -234,6 +234,34 @@ var (
 		Title:  "Retention, compaction or snapshots of {topic} keep failing",
 		Advice: "Remove the cause that the detail gives. The log grows until then.",
 	}
+	RemovalFailing = &Kind{
+		Code:  "removal_failing",
+		After: time.Minute,
+		Title: "Node {node} cannot remove files that it no longer needs",
+		Advice: "Remove the cause that the detail gives, such as wrong permissions. " +
+			"The node keeps trying. Until it succeeds, the files take space, and deleted records stay in them.",
+	}
+	StoreCongested = &Kind{
+		Code:  "store_congested",
+		After: time.Minute,
+		Title: "The stores on node {node} get writes faster than their database can take them",
+		Advice: "Write less to key-value stores and schedulers, or give the node a faster disk. " +
+			"Writers wait while all replicas of their store are congested.",
+	}
+	ExpiryLate = &Kind{
+		Code:  "expiry_late",
+		After: time.Minute,
+		Title: "Keys of {topic} outlive their TTL",
+		Advice: "Wait if many keys have expired at once. Otherwise write fewer keys with a TTL, " +
+			"or remove the cause that another problem gives, such as a full disk or nodes that are down.",
+	}
+	MessageIDsOverBudget = &Kind{
+		Code:  "message_ids_over_budget",
+		After: time.Minute,
+		Title: "Message IDs take too much memory on node {node}",
+		Advice: "Shorten the deduplication window of the topic that the detail names, with `stele configure`. " +
+			"Or give the node more memory and raise `MemoryBytes`. More partitions do not help.",
+	}
 	DeliveryFailing = &Kind{
 		Code:  "delivery_failing",
 		After: time.Minute,
@@ -665,9 +693,12 @@ var Kinds = []*Kind{
 	ReplicationStalled,
 	PartitionsEndangered,
 	StoreUnavailable,
+	StoreCongested,
 	MoveStuck,
 	RetentionHeld,
 	CleanupFailing,
+	RemovalFailing,
+	ExpiryLate,
 	ErasureLate,
 	DeliveryFailing,
 	ScheduledDiscarded,
@@ -675,6 +706,7 @@ var Kinds = []*Kind{
 	MachineStopped,
 	SnapshotUnreadable,
 	MessageIDsCrowded,
+	MessageIDsOverBudget,
 	DataQuarantined,
 	ArchiveBehind,
 	ArchiveBlocked,
