@@ -17,12 +17,15 @@ import (
 // before has failed or has had its head start, and the first response wins. The local copy goes first,
 // and then the last winner. A local copy that stays silent loses its head start, until it has caught up.
 // One that fails at once, as while it starts, has cost nothing and loses nothing.
+// Now and then a remote call gives only the shortest head start, so that a far replica loses to a near one.
 
 const (
 	// maxHeadStart is the head start of a call with time to spare. For others it is halved, up to
 	// maxHalvings times, until it leaves the next replica half of the time.
 	maxHeadStart = 500 * time.Millisecond
 	maxHalvings  = 5
+	// contestInterval is the time between the calls that give the shortest head start.
+	contestInterval = 10 * time.Second
 )
 
 // A headStart is how often maxHeadStart is halved. There are few, so that calls can share timers.
@@ -48,14 +51,26 @@ type choice struct {
 	overtaken atomic.Bool               // the local copy gets no head start
 	missed    atomic.Pointer[headStart] // that the local copy has used up; nil if it was prompt since
 	checking  atomic.Bool               // see checkLocal
+	contested atomic.Pointer[time.Time] // when contestDue last reported true
 }
 
-// prefer notes that winner has responded while other replicas were silent.
-func (c *choice) prefer(winner storage.NodeID, silent []storage.NodeID, local storage.NodeID) {
+// contestDue reports true once per contestInterval.
+func (c *choice) contestDue() bool {
+	now := clock.System().Now()
+	last := c.contested.Load()
+	if last != nil && now.Sub(*last) < contestInterval {
+		return false
+	}
+	return c.contested.CompareAndSwap(last, new(now))
+}
+
+// prefer notes that winner has responded while other replicas were silent. previous was the winner
+// when the call began. A slow call must not bring back a replica that has lost since then.
+func (c *choice) prefer(previous, winner storage.NodeID, silent []storage.NodeID, local storage.NodeID) {
 	if winner == local {
 		return
 	}
-	c.winner.Store(uint64(winner))
+	c.winner.CompareAndSwap(uint64(previous), uint64(winner))
 	if slices.Contains(silent, local) {
 		c.overtaken.Store(true)
 		c.missed.CompareAndSwap(nil, new(headStart))
@@ -64,7 +79,7 @@ func (c *choice) prefer(winner storage.NodeID, silent []storage.NodeID, local st
 
 // passOver notes that a call has reached its deadline while replicas were silent. Otherwise callers
 // with very short deadlines would never get past them.
-func (c *choice) passOver(nodes, silent []storage.NodeID, local storage.NodeID) {
+func (c *choice) passOver(previous storage.NodeID, nodes, silent []storage.NodeID, local storage.NodeID) {
 	isLocal := func(node storage.NodeID) bool { return node == local }
 	others := slices.DeleteFunc(slices.Clone(nodes), isLocal)
 	if len(others) == 0 {
@@ -74,7 +89,7 @@ func (c *choice) passOver(nodes, silent []storage.NodeID, local storage.NodeID) 
 	if slices.Contains(silent, next) {
 		next = others[1%len(others)]
 	}
-	c.prefer(next, silent, local)
+	c.prefer(previous, next, silent, local)
 }
 
 // replicas returns the nodes that run the store, in the order in which to ask them.

@@ -142,6 +142,7 @@ func (h *Handle) tryAll(ctx context.Context, s search, patient bool) (response [
 	retrier := calls.Retrier{Clock: env.Clock, Again: func(error) bool { return again }, Life: env.Life}
 	err := retrier.Do(ctx, func() error {
 		again = false
+		s.winner = storage.NodeID(h.choice.winner.Load())
 		nodes, err := h.replicas()
 		if err != nil {
 			return err
@@ -186,6 +187,8 @@ type search struct {
 	waited  bool          // the local copy has had its head start
 	reason  error         // why the last attempt failed, unless the context ended it
 	lost    int           // replicas that no longer have the result, in the last pass
+
+	winner storage.NodeID // of the handle's choice, when the pass began
 }
 
 // An outcome is the end of an attempt.
@@ -207,6 +210,9 @@ func (h *Handle) tryEach(ctx context.Context, nodes []storage.NodeID, s *search)
 	var silent []storage.NodeID // were asked, and have neither responded nor failed before their timeout
 	s.lost = 0
 
+	// A long poll says nothing about distance, and checkLocal decides about the local copy.
+	contest := s.wait == 0 && !slices.Contains(nodes, env.Node) && h.choice.contestDue()
+
 	for asked, ended := 0, 0; ended < len(nodes); {
 		var turn <-chan time.Time
 		if asked < len(nodes) {
@@ -220,7 +226,11 @@ func (h *Handle) tryEach(ctx context.Context, nodes []storage.NodeID, s *search)
 			if node == env.Node && (s.waited || h.choice.overtaken.Load()) {
 				continue
 			}
-			timer := env.Clock.NewTimer(s.wait + headStartOf(ctx).duration())
+			lead := headStartOf(ctx)
+			if contest {
+				lead = maxHalvings
+			}
+			timer := env.Clock.NewTimer(s.wait + lead.duration())
 			defer timer.Stop()
 			turn = timer.C()
 		}
@@ -236,11 +246,11 @@ func (h *Handle) tryEach(ctx context.Context, nodes []storage.NodeID, s *search)
 
 		switch {
 		case o.node != 0 && o.err == nil:
-			h.choice.prefer(o.node, silent, env.Node)
+			h.choice.prefer(s.winner, o.node, silent, env.Node)
 			return o.response, true
 		case ctx.Err() != nil, env.Life.Err() != nil:
 			if ctx.Err() == context.DeadlineExceeded && s.wait == 0 {
-				h.choice.passOver(nodes, silent, env.Node)
+				h.choice.passOver(s.winner, nodes, silent, env.Node)
 			}
 			return nil, false
 		case isFinal(o.err):
