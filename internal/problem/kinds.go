@@ -446,6 +446,13 @@ var (
 			"If the topic was deleted by mistake, run `stele undelete -topic {topic}` or restore it. " +
 			"The entry ends with the next success, or ten minutes after the last call.",
 	}
+	RecordsDropped = &Kind{
+		Code:      "records_dropped",
+		OfClients: true,
+		Title:     "Records that node {node} produces to {topic} fail, and the program does not learn of it",
+		Advice: "Remove the cause that the detail gives. If that is a request's canceled context, pass `context.WithoutCancel(ctx)`. " +
+			"To learn of each failure, give `ProduceAsync` a callback and use `AcksQuorum`. The entry ends ten minutes after the last failure.",
+	}
 	CallbackFailing = &Kind{
 		Code:      "callback_failing",
 		After:     5 * time.Minute,
@@ -736,6 +743,7 @@ var Kinds = []*Kind{
 	ConsumersCrashing,
 	GroupNotCommitting,
 	CallsFailing,
+	RecordsDropped,
 	CallbackFailing,
 	RecurringJobOrphaned,
 	RecurringJobFailing,
