@@ -199,13 +199,21 @@ var (
 		Code:     "disk_full",
 		Critical: true,
 		Title:    "The disk of node {node} is full, so it rejects writes",
-		Advice:   DiskLow.Advice,
+		Advice: DiskLow.Advice +
+			" If a partition's trims and moves time out, stop its leader until another is elected, and restart it with its disk.",
 	}
 	NoRoomForCopies = &Kind{
 		Code:  "no_room_for_copies",
 		Title: "Replicas cannot be rebuilt or handed over, because no disk has room for them",
 		Advice: "Add the space that the detail gives, start the nodes that are down, " +
 			"or remove records with `stele retain`, `trim` or `delete`. Until then, stop no further node.",
+	}
+	NoRoomInZone = &Kind{
+		Code:  "no_room_in_zone",
+		After: time.Minute,
+		Title: "Replicas share a zone because another zone has no room, so the loss of one zone can stop their partitions",
+		Advice: "Add the space that the detail gives, or remove records with `stele retain`, `trim` or `delete`. " +
+			"The replicas then spread by themselves.",
 	}
 	ReplicationStalled = &Kind{
 		Code:     "replication_stalled",
@@ -678,6 +686,7 @@ var Kinds = []*Kind{
 	DiskLow,
 	DiskFull,
 	NoRoomForCopies,
+	NoRoomInZone,
 	UpgradeUnfinished,
 	DecommissionStuck,
 	StopWaiting,
