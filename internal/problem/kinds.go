@@ -461,6 +461,14 @@ var (
 		Advice: "Remove the cause that the detail gives. If that is a request's canceled context, pass `context.WithoutCancel(ctx)`. " +
 			"To learn of each failure, give `ProduceAsync` a callback and use `AcksQuorum`. The entry ends ten minutes after the last failure.",
 	}
+	Overloaded = &Kind{
+		Code:      "overloaded",
+		After:     time.Minute,
+		OfClients: true,
+		Title:     "The program on node {node} writes more than the cluster can take",
+		Advice: "Write less, or add capacity: faster disks, a faster link, or more nodes and partitions. " +
+			"The detail names what is overloaded. The calls that were shed have had no effect, and can be repeated later.",
+	}
 	CallbackFailing = &Kind{
 		Code:      "callback_failing",
 		After:     5 * time.Minute,
@@ -752,6 +760,7 @@ var Kinds = []*Kind{
 	ConsumersCrashing,
 	GroupNotCommitting,
 	CallsFailing,
+	Overloaded,
 	RecordsDropped,
 	CallbackFailing,
 	RecurringJobOrphaned,
