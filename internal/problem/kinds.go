@@ -624,6 +624,14 @@ var (
 		Title:    "Node {node} cannot restore the cluster, so it is not ready",
 		Advice:   "Remove the cause that the detail gives. The node keeps trying, unless the detail asks for a restart.",
 	}
+	RestoreWaiting = &Kind{
+		Code:      "restore_waiting",
+		OfClients: true,
+		After:     time.Minute,
+		Title:     "A restore on node {node} waits for its data",
+		Advice: "Bring back the archive's store, or check the command that sends the backup. " +
+			"The restore then continues where it was. After ten minutes without the store, it fails and must start over.",
+	}
 	ArchiveRefused = &Kind{
 		Code:     "archive_refused",
 		Critical: true,
@@ -770,6 +778,7 @@ var Kinds = []*Kind{
 	DeadLettersWaiting,
 	DeadLettersBlocked,
 	RestoreFailed,
+	RestoreWaiting,
 	ArchiveRefused,
 	ArchiveReplaced,
 	ArchiveAmbiguous,
