@@ -78,6 +78,8 @@ func Open(env stores.Env, memory *Memory) (*DB, error) {
 	}
 	db.gaps.hints = make(chan gap, maxHints)
 
+	e.reporting.Do(func() { go e.reportCongestion(env.Problems) })
+
 	memory.stores.Add(1)
 	db.running.Go(func() {
 		if err := e.guard.Run(db.runUpdates); err != nil {
@@ -308,15 +310,6 @@ func (db *DB) Commit(position []byte) error {
 			return err
 		}
 		return db.gaps.measure(db.engine.pebble)
-	})
-}
-
-// Congested implements stores.Congester.
-func (db *DB) Congested() (bool, error) {
-	return pebbledb.Query(db.engine.guard, func() (bool, error) {
-		m := db.engine.pebble.Metrics()
-		// One memtable takes the writes, and one may be being flushed.
-		return m.Levels[0].Sublevels >= congestedSublevels || (m.MemTable.Count > 2 && m.Flush.NumInProgress > 0), nil
 	})
 }
 

@@ -32,17 +32,6 @@ func prefixOf(dirName string) []byte {
 	return sum[:prefixLen:prefixLen]
 }
 
-// compactedSublevels is the depth of level 0 from which it is compacted. That rewrites the next level, which is
-// far larger than a memtable, so more depth means fewer writes. But a lookup asks a filter in each sublevel.
-const compactedSublevels = 12
-
-// congestedSublevels is the depth of level 0 from which writers wait. stoppedSublevels, which holds up
-// linearizable reads too, leaves room for the commands that are already in the log.
-const congestedSublevels = 2 * compactedSublevels
-
-// stoppedSublevels is the depth of level 0 from which commits wait.
-const stoppedSublevels = 2 * congestedSublevels
-
 // An engine is an open Pebble database.
 type engine struct {
 	guard  *pebbledb.Guard
@@ -56,6 +45,9 @@ type engine struct {
 
 	writing   sync.RWMutex // held exclusively by touch
 	unchecked atomic.Int64 // bytes committed since awaitRoom last found room
+	reporting sync.Once    // starts reportCongestion
+
+	compactingChain atomic.Bool
 
 	lifetime context.Context // ends at close
 	end      context.CancelFunc
@@ -86,9 +78,9 @@ func openEngine(fs storage.FS, dir string, logger *zap.Logger, cache *pebble.Cac
 		LBaseMaxBytes: 16 * memtable,
 	}
 
-	opts.L0CompactionThreshold = 2 * compactedSublevels // Pebble counts each sublevel twice
-	opts.L0StopWritesThreshold = math.MaxInt32          // see awaitRoom
-	opts.MemTableStopWritesThreshold = 3                // the third takes the commands that are in the log when writers begin to wait
+	opts.L0CompactionThreshold = 2 * compactedDepth // Pebble doubles the depth
+	opts.L0StopWritesThreshold = math.MaxInt32      // see awaitRoom
+	opts.MemTableStopWritesThreshold = 3            // the third takes the commands that are in the log when writers begin to wait
 
 	opts.TargetFileSizes[0] = max(memtable/2, 2<<20)     // so that the tables of a gigabyte can stay open
 	opts.Levels[0].FilterPolicy = bloom.FilterPolicy(10) // later levels inherit it
@@ -135,28 +127,6 @@ func (e *engine) position(prefix []byte) ([]byte, error) {
 }
 
 // The methods below must be called through e.guard.
-
-// awaitRoom delays a commit of size bytes while level 0 is too deep. Pebble's own wait would outlast a
-// failure, so each attempt to open the stores again would leave another database in memory.
-func (e *engine) awaitRoom(size int) error {
-	if e.unchecked.Add(int64(size)) < minMemtable {
-		return nil // Metrics is too slow for every commit
-	}
-
-	for {
-		compacted := e.guard.Compacted()
-		if e.pebble.Metrics().Levels[0].Sublevels < stoppedSublevels {
-			e.unchecked.Store(0)
-			return nil
-		}
-
-		select {
-		case <-compacted:
-		case <-e.guard.Failed():
-			return e.guard.Err()
-		}
-	}
-}
 
 // first returns the first key that is not below from, or nil.
 func (e *engine) first(from []byte) (first []byte, _ error) {

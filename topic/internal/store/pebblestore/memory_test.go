@@ -161,7 +161,7 @@ func TestFailedDatabaseLeavesNothingBehind(t *testing.T) {
 			// Writes wait for the failure once level 0 is at its limit and the memtables are full.
 			// A flush turns up to three memtables into one sublevel.
 			const size = 100 << 10
-			limit := 3 * (stoppedSublevels + 2) * int(n.memory.memtable()) / size
+			limit := 3 * (stoppedDepth + 2) * int(n.memory.memtable()) / size
 			for i := 0; busy.engine.guard.Err() == nil; i++ {
 				require.Less(t, i, limit, fault)
 				_ = busy.Write(func(w Writer) { w.Set([]byte("k"), make([]byte, size)) })
@@ -203,14 +203,14 @@ func TestCommitsWaitForACompactionOrItsFailure(t *testing.T) {
 
 			var err error
 			commits := 0
-			for ; commits < 2*stoppedSublevels && time.Now().Before(resumes); commits++ {
+			for ; commits < 2*stoppedDepth && time.Now().Before(resumes); commits++ {
 				synctest.Wait() // for the flush
 				require.NoError(t, db.Write(func(w Writer) { w.Set([]byte("k"), make([]byte, minMemtable)) }))
 				err = db.Commit([]byte("1"))
 			}
 			require.ErrorIs(t, db.Close(), fault)
 			require.ErrorIs(t, err, fault)
-			require.Equal(t, stoppedSublevels+1, commits)
+			require.Equal(t, stoppedDepth+1, commits)
 			time.Sleep(time.Minute)
 		})
 	}

@@ -1,0 +1,120 @@
+package pebblestore
+
+import (
+	"errors"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/pebbledb"
+	"github.com/stelelog/stele/internal/problem"
+)
+
+// A writer may wait only for work that will release it, so writers and compactions go by the same measure:
+// the depth of level 0, which is the most tables there that cover one key.
+//
+// Pebble's count of sublevels is not that measure. If each table overlaps only the one before it, each
+// adds a sublevel, but the depth stays at two and Pebble begins no compaction.
+const (
+	// compactedDepth is the depth from which level 0 is compacted. That rewrites the next level, which is
+	// far larger than a memtable, so more depth means fewer writes. But a lookup asks a filter in each table.
+	compactedDepth = 12
+	// congestedDepth is the depth from which writers wait.
+	congestedDepth = 2 * compactedDepth
+	// stoppedDepth is the depth from which commits wait, which holds up linearizable reads too. It leaves
+	// room for the commands that are already in the log.
+	stoppedDepth = 2 * congestedDepth
+)
+
+const (
+	// roomPoll is the interval at which a commit that waits checks level 0.
+	roomPoll = 20 * time.Millisecond
+	// congestionSample is the interval at which congestion is checked for the list of problems.
+	congestionSample = time.Second
+	// reliefSamples is how many samples in a row without congestion always end the problem.
+	reliefSamples = 10
+)
+
+var errCongested = errors.New("flushes or compactions are behind most of the time")
+
+// Congested implements stores.Congester.
+func (db *DB) Congested() (bool, error) { return db.engine.congested() }
+
+// congested reports whether writers should wait. It also starts the compactions that Pebble would not.
+func (e *engine) congested() (bool, error) {
+	return pebbledb.Query(e.guard, func() (bool, error) {
+		m := e.pebble.Metrics()
+		e.compactChainIfDue(m)
+
+		// One memtable takes the writes, and one may be being flushed.
+		if m.MemTable.Count > 2 && m.Flush.NumInProgress > 0 {
+			return true, nil
+		}
+		return e.compactingAt(congestedDepth, m)
+	})
+}
+
+// awaitRoom delays a commit of size bytes while level 0 is too deep. Pebble's own wait would outlast a
+// failure, so each attempt to open the stores again would leave another database in memory.
+// It must be called through e.guard.
+func (e *engine) awaitRoom(size int) error {
+	if e.unchecked.Add(int64(size)) < minMemtable {
+		return nil // Metrics is too slow for every commit
+	}
+
+	for e.guard.Err() == nil {
+		if behind, err := e.compactingAt(stoppedDepth, e.pebble.Metrics()); !behind {
+			e.unchecked.Store(0)
+			return err
+		}
+		if clock.Sleep(e.lifetime, clock.System(), roomPoll, e.guard.Failed()) != nil {
+			return errClosed
+		}
+	}
+	return e.guard.Err()
+}
+
+// compactingAt reports whether level 0 has at least a depth, and a compaction is running or about to
+// begin. It must be called through e.guard.
+func (e *engine) compactingAt(depth int, m *pebble.Metrics) (bool, error) {
+	if int(m.Levels[0].Sublevels) < depth {
+		return false, nil // the depth is no greater, and costs more to find
+	}
+	if m.Compact.NumInProgress == 0 && m.Levels[0].Score == 0 {
+		return false, nil // nothing would end a wait
+	}
+
+	levels, err := e.pebble.SSTables()
+	if err != nil {
+		return false, err
+	}
+	return depthOf(levels[0]) >= depth, nil
+}
+
+// reportCongestion lists a problem while the database is congested most of the time. It returns when the
+// database closes or fails.
+func (e *engine) reportCongestion(problems *problem.List) {
+	tracker := problems.Track(problem.StoreCongested)
+	defer tracker.End()
+
+	// Under overload, each flush ends the congestion for a moment, so one good sample must not end the problem.
+	excess := 0 // of the samples with congestion over the others
+	for clock.Sleep(e.lifetime, clock.System(), congestionSample, nil) == nil {
+		// The time counts from before the check, which can itself wait for a disk that hangs.
+		tracker.Fail(problem.Subject{}, errCongested)
+
+		switch congested, err := e.congested(); {
+		case err != nil:
+			return // the stores report the failure
+		case congested:
+			excess = min(excess+1, reliefSamples)
+		default:
+			excess = max(excess-1, 0)
+		}
+
+		if excess == 0 {
+			tracker.End()
+		}
+	}
+}
