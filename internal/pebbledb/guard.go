@@ -48,9 +48,6 @@ type Guard struct {
 	opened atomic.Bool
 	failed chan struct{} // closed when err is set
 
-	failedJobs atomic.Int64 // since a compaction last succeeded
-	compacted  notify.Signal
-
 	broken    atomic.Bool // Pebble has panicked or called Fatalf
 	closing   atomic.Bool // Pebble's Close has been called
 	abandon   sync.Once
@@ -61,6 +58,7 @@ type Guard struct {
 		err    error // why the database failed
 		closed bool
 		idle   []*worker // none once err or closed is set
+		jobs   failedJobs
 	}
 	running sync.WaitGroup // calls into Pebble; Add only under mu and before closed
 }
@@ -77,7 +75,7 @@ func (g *Guard) Open(dir string, opts *pebble.Options) (db *pebble.DB, err error
 	opts.Logger = logger{g}
 	opts.EventListener = g.events()
 	if !opts.ReadOnly {
-		opts.FS = orderedFS{failStopFS{g.fs, g}}
+		opts.FS = orderedFS{failStopFS{pacedFS{g.fs, g}, g}}
 		opts.FormatMajorVersion = format
 	}
 	if g.db, err = pebble.Open(dir, opts); err != nil {
@@ -220,9 +218,6 @@ func (g *Guard) Fail(err error) {
 // Failed returns a channel that is closed when the database fails.
 func (g *Guard) Failed() <-chan struct{} { return g.failed }
 
-// Compacted returns a channel that is closed when the next compaction succeeds.
-func (g *Guard) Compacted() <-chan struct{} { return g.compacted.Wait() }
-
 // Err returns the error that failed the database, or nil.
 func (g *Guard) Err() error {
 	g.mu.Lock()
@@ -292,21 +287,6 @@ func (l logger) Fatalf(format string, args ...any) {
 	select {}
 }
 
-// maxFailedJobs is how many background jobs may fail before a compaction succeeds.
-const maxFailedJobs = 100
-
-// jobFailed fails the database if an error lasts. Pebble repeats a job that cannot read a table for ever
-// and without a pause, and meanwhile level 0 grows until all writes block.
-func (g *Guard) jobFailed(err error) {
-	switch n := g.failedJobs.Add(1); {
-	case n >= maxFailedJobs:
-		g.Fail(fmt.Errorf("%s: compactions keep failing: %w", g.cfg.Name, err))
-		<-g.abandoned
-	case n == 1 && g.Err() == nil:
-		g.cfg.Logger.Error("pebble: background job failed; retrying", zap.String("error", err.Error()))
-	}
-}
-
 // events returns the listener for Pebble's errors. It uses only their text,
 // because formatting them any other way adds a stack trace.
 func (g *Guard) events() *pebble.EventListener {
@@ -314,8 +294,7 @@ func (g *Guard) events() *pebble.EventListener {
 		BackgroundError: g.jobFailed,
 		CompactionEnd: func(info pebble.CompactionInfo) {
 			if info.Err == nil {
-				g.failedJobs.Store(0)
-				g.compacted.Broadcast()
+				g.compactionSucceeded()
 			}
 		},
 		DataCorruption: func(info pebble.DataCorruptionInfo) {

@@ -19,17 +19,21 @@ import (
 )
 
 // use opens a database, writes to it and closes it. Eight writes are enough to recycle logs and to compact.
-func use(fs *simfs.FS, writes int) error {
+func use(fs *simfs.FS, writes int, pause time.Duration) error {
 	g := pebbledb.NewGuard(pebbledb.Config{
 		Name: "test", What: "the database", FS: fs, Logger: zap.NewNop(), ErrClosed: errors.New("closed"),
 		Corrupt: func(_ string, cause error) error { return cause },
 	})
 	db, err := pebbledb.Query(g, func() (*pebble.DB, error) {
-		return g.Open("db", &pebble.Options{MemTableSize: 64 << 10, L0CompactionThreshold: 2})
+		return g.Open("db", &pebble.Options{MemTableSize: 64 << 10, L0CompactionThreshold: 2, L0StopWritesThreshold: 100})
 	})
 	for i := 0; i < writes && err == nil; i++ {
 		err = g.Run(func() error { return db.Set(fmt.Append(nil, i%3), make([]byte, 20<<10), pebble.Sync) })
-		synctest.Wait()
+		select {
+		case <-time.After(pause):
+			synctest.Wait()
+		case <-g.Failed():
+		}
 	}
 	return errors.Join(err, g.Close())
 }
@@ -39,16 +43,38 @@ func TestPassingReadErrorsDoNotAddUp(t *testing.T) {
 		var reads, refused atomic.Int64
 		fs := simfs.New(1)
 		fs.SetHook(func(op simfs.Op) error {
-			if op.Kind == simfs.OpRead && strings.HasSuffix(op.Path, ".sst") && reads.Add(1)%100 < 30 {
+			if op.Kind == simfs.OpRead && strings.HasSuffix(op.Path, ".sst") && reads.Add(1)%150 < 80 {
 				refused.Add(1)
 				return syscall.EIO
 			}
 			return nil
 		})
 
-		require.NoError(t, use(fs, 100))
-		require.Greater(t, refused.Load(), int64(150))
+		require.NoError(t, use(fs, 120, 10*time.Second))
+		require.Greater(t, refused.Load(), int64(450), "at ten a second, they last longer than a database tolerates in a row")
 	})
+}
+
+func TestOnlyALastingReadErrorFailsTheDatabase(t *testing.T) {
+	for lasts, want := range map[time.Duration]error{20 * time.Second: nil, time.Hour: syscall.EIO} {
+		synctest.Test(t, func(t *testing.T) {
+			var refused atomic.Int64
+			began := time.Now()
+			fs := simfs.New(1)
+			fs.SetHook(func(op simfs.Op) error {
+				if op.Kind == simfs.OpRead && strings.HasSuffix(op.Path, ".sst") && time.Since(began) < lasts {
+					refused.Add(1)
+					return syscall.EIO
+				}
+				return nil
+			})
+
+			require.ErrorIs(t, use(fs, 60, time.Second+time.Microsecond), want)
+			require.Greater(t, refused.Load(), int64(100))
+			require.Less(t, refused.Load(), int64(2000), "the attempts are paced")
+			time.Sleep(time.Minute)
+		})
+	}
 }
 
 // The disk fails for good at each step in turn. The process must survive, and synctest fails the
@@ -68,7 +94,7 @@ func TestFailedDatabaseIsClosed(t *testing.T) {
 				}
 				return nil
 			})
-			err := use(fs, 8)
+			err := use(fs, 8, 0)
 			failed = steps.Load() >= step
 			if err != nil {
 				require.ErrorIs(t, err, syscall.EIO, "step %d", step)
