@@ -3,11 +3,14 @@ package kvstate
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/clustertime"
@@ -20,6 +23,14 @@ const (
 	// clockCheck bounds the sleep until the next expiry, because the node may be given another time
 	// meanwhile.
 	clockCheck = 10 * time.Second
+	// lateExpiry is by how much keys may outlive their TTL before that counts towards a problem.
+	lateExpiry = 5 * time.Second
+
+	// writesPerExpiry is how many writes with a TTL add one command to the next round of expiry. A backlog is
+	// thus removed twice as fast as writers add to it, and the extra work is in proportion to their own.
+	writesPerExpiry = maxExpired / 2
+	// maxExtraExpiries bounds the commands that are added to a round.
+	maxExtraExpiries = 1024
 )
 
 // Run proposes the expiry of keys and of the history when it is due.
@@ -28,6 +39,10 @@ func (s *store) Run(ctx context.Context) {
 	defer aging.Wait()
 	aging.Go(func() { s.ageHistory(ctx) })
 
+	overdue := s.env.Problems.Track(problem.ExpiryLate)
+	defer overdue.End()
+
+	extra := 0                                                           // commands to add to the next round
 	maxNamed := max(s.env.Admit.Limit.Half(maxExpired*MaxKey)/MaxKey, 1) // the keys of one command
 	for ctx.Err() == nil {                                               // this also handles the ignored errors of Sleep
 		next := s.nextExpiry.Load()
@@ -35,6 +50,15 @@ func (s *store) Run(ctx context.Context) {
 		now, known := s.time.Reached()
 		if inDoubt || (known && (next == 0 || next > now.UnixMilli())) {
 			s.caughtUp.Store(!inDoubt)
+		}
+
+		// Only the leader reports, because a follower may merely be behind with the removals.
+		standby := s.env.Standby()
+		late := now.Sub(time.UnixMilli(next))
+		if known && next != 0 && standby == 0 && late > lateExpiry {
+			overdue.Fail(problem.Subject{Topic: s.env.Topic.Name}, fmt.Errorf("their removal is %v behind", late.Round(time.Second)))
+		} else {
+			overdue.End()
 		}
 
 		if next == 0 {
@@ -45,15 +69,19 @@ func (s *store) Run(ctx context.Context) {
 			continue
 		}
 
-		standby := s.env.Standby()
 		named, wait := s.timers.Take(maxNamed, standby, clockCheck)
 		if inDoubt {
 			wait = min(wait, expiryPause)
 		}
 
-		switch late := now.Sub(time.UnixMilli(next)); {
+		switch {
 		case len(named) > 0 || (known && late >= standby):
-			if !s.proposeExpiry(ctx, now, named) {
+			// Only the writes during a round count, or keys that expire together would be removed in one burst.
+			s.ttlWrites.Store(0)
+			if s.proposeRound(ctx, now, named, extra) {
+				extra = int(min(s.ttlWrites.Load()/writesPerExpiry, maxExtraExpiries))
+			} else {
+				extra = 0
 				_ = clock.Sleep(ctx, s.env.Clock, expiryPause, nil)
 			}
 		case known && late < 0:
@@ -130,6 +158,25 @@ func (s *store) findOverdue(c Command) ([]Item, error) {
 		})
 		return found, err
 	})
+}
+
+// proposeRound is like proposeExpiry, but concurrently proposes extra commands for further keys that are due.
+func (s *store) proposeRound(ctx context.Context, now time.Time, named []Op, extra int) (more bool) {
+	var others sync.WaitGroup
+	var ended atomic.Bool // one of them has failed or left no key that is due
+	for range extra {
+		others.Go(func() {
+			if !s.proposeExpiry(ctx, now, nil) {
+				ended.Store(true)
+			}
+		})
+	}
+
+	more = s.proposeExpiry(ctx, now, named)
+	others.Wait()
+
+	// The extra commands say nothing about further named keys.
+	return more && (!ended.Load() || len(named) == maxExpired)
 }
 
 // proposeExpiry proposes to delete the named keys and those that are due, and reports whether there

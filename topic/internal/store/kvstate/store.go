@@ -102,6 +102,7 @@ type store struct {
 
 	watchers   watchers
 	nextExpiry atomic.Int64 // as committed
+	ttlWrites  atomic.Int64 // counts the applied puts with a TTL
 	expiryWake chan struct{}
 	caughtUp   atomic.Bool // the keys that expired while the store was down are gone
 	timers     clustertime.Timers[Op]
@@ -271,6 +272,7 @@ func (t *change) put(op Op) {
 	m := &t.s.meta
 
 	if op.TTL > 0 {
+		t.s.ttlWrites.Add(1)
 		it.Expiry = max(t.now, 0) + op.TTL
 		t.b.Set(expiryKey(it.Expiry, op.Key), nil)
 		if m.nextExpiry == 0 || it.Expiry < m.nextExpiry {
