@@ -5,15 +5,15 @@
 #   echo "@members $(openssl rand -base64 32)" > keyring
 #   openssl rand -base64 32 > token
 #   kubectl create secret generic stele --from-file=keyring --from-file=token
-#   kubectl apply -f deployment.yaml
+#   kubectl apply -f archive.yaml -f deployment.yaml
 #
 # On the first day, no pod gets ready until you run these. Repeat the second after losing every disk:
 #
 #   kubectl exec deploy/stele -- cluster archive init -store /archive -cluster example
 #   kubectl exec deploy/stele -- cluster init -http localhost:8100 -api-token-file /etc/stele/token
 #
-# Give the claim stele-archive a class on other hardware, with hard links, where user 1000 of
-# every pod may write. Or use a bucket; see docs/archive.md.
+# Provide two machines more than there are replicas, so five: one for the new pod of a rollout,
+# and one for a deleted pod that is still handing over. With four, a rollback can stay Pending.
 #
 # A certificate must contain its node's name, and these pods get random ones. So they prove a
 # secret, which encrypts nothing: keep the pod network private, or let it encrypt. Workers connect
@@ -24,6 +24,15 @@
 #
 # Scaling down obeys neither the probes nor the disruption budget. Remove one pod at a time,
 # wait until it is gone, and keep three.
+#
+# Rolling back: do not delete pods that crash, because their disks may hold a majority. First
+# restart the old image in place, and undo the rollout once `stele health` lists nothing offline:
+#
+#   kubectl set image pods -l app=stele stele=OLD
+#   kubectl rollout undo deploy/stele
+#
+# An undo alone deletes one disk at once, and hangs once a majority crash-loops. The first command
+# still helps then; see "Rolling back" in docs/fleet.md.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -64,15 +73,6 @@ spec:
   ports:
     - {name: http, port: 8100}
 ---
-apiVersion: v1
-kind: PersistentVolumeClaim
-metadata:
-  name: stele-archive
-spec:
-  accessModes: [ReadWriteMany]
-  resources:
-    requests: {storage: 500Gi}
----
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -105,7 +105,7 @@ spec:
       enableServiceLinks: false # a service reads its flags from variables that start with STELE_
       securityContext: {runAsNonRoot: true, runAsUser: 1000, fsGroup: 1000, fsGroupChangePolicy: OnRootMismatch}
       affinity:
-        podAntiAffinity: # so a rollout needs one machine more than there are replicas
+        podAntiAffinity: # a terminating pod keeps its machine too
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
               labelSelector:

@@ -6,13 +6,12 @@
 #   names() { echo "$1,$1.$ns,$1.$ns.svc,$1.$ns.svc.$domain"; }
 #   stele cert init -shared -members $(seq -s, -f stele-%g 0 19) -hosts "$(names stele-api),$(names stele-http)"
 #   kubectl create secret generic stele --from-file=certs/members/shared
-#   kubectl apply -f kubernetes.yaml
+#   kubectl apply -f archive.yaml -f kubernetes.yaml
 #   kubectl exec stele-0 -- cluster archive init -store /archive -cluster example
 #
 # The last step is for the first day only: until then, no pod gets ready. From then on the
-# cluster is archived to the claim stele-archive, and restores itself if it loses all of
-# its own volumes. Give that claim a class on other hardware, with hard links, where user
-# 1000 of every pod may write. Or use a bucket; see docs/archive.md.
+# cluster is archived to the claim in archive.yaml, and restores itself if it loses all of
+# its own volumes.
 #
 # For a program built on package topic/service, replace `cluster node` with its name and
 # `-serve :8080`, add that port to stele-http, and run `stele archive init` with its cluster.
@@ -26,6 +25,12 @@
 # stele-api, which also leads to those that start or stop, over HTTPS with `-cert-dir
 # certs/operator`. Before scaling down, decommission the pod with the highest
 # ordinal; afterwards, delete its volume claim.
+#
+# Rolling back: an undo alone hangs once a majority crash-loops, because no pod gets ready.
+# So also delete the pods that crash. They keep their volumes, and start with the old image:
+#
+#   kubectl rollout undo statefulset/stele
+#   kubectl delete pod POD...
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -66,15 +71,6 @@ spec:
   ports:
     - {name: http, port: 8100}
 ---
-apiVersion: v1
-kind: PersistentVolumeClaim
-metadata:
-  name: stele-archive
-spec:
-  accessModes: [ReadWriteMany]
-  resources:
-    requests: {storage: 500Gi}
----
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -92,6 +88,7 @@ spec:
   serviceName: stele
   replicas: 3
   podManagementPolicy: Parallel # the first three pods bootstrap together
+  minReadySeconds: 60 # time for a bad release to crash before it reaches the next pod
   selector:
     matchLabels: {app: stele}
   template:

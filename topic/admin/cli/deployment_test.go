@@ -83,6 +83,16 @@ func TestManifestsHaveAServiceOfReadyPods(t *testing.T) {
 	}
 }
 
+func TestManifestsSurviveABadRelease(t *testing.T) {
+	for _, file := range manifests {
+		require.Equal(t, "60", fromExample(t, file, `\n  minReadySeconds: (\d+)`))
+		require.NotContains(t, fromExample(t, file, `(?s)(.*)`), "kind: PersistentVolumeClaim", "kubectl delete -f would take the archive")
+
+		archive := fromExample(t, file, `kubectl apply -f (\S+)`)
+		require.Equal(t, fromExample(t, archive, `name: (\S+)`), fromExample(t, file, `claimName: ([\w-]+)`))
+	}
+}
+
 func fromDeployment(t *testing.T, pattern string) string {
 	return fromExample(t, "deployment.yaml", pattern)
 }
