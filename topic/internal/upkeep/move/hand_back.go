@@ -31,6 +31,10 @@ func (mv *Mover) handBack() time.Duration {
 		return 0
 	}
 
+	// A node that keeps crashing would stall the partition's writes for an election each time.
+	mv.flaps.Observe(mv.silentNodes(misplaced), clock.System().Now())
+	misplaced = slices.DeleteFunc(misplaced, func(p ledPartition) bool { return mv.flaps.Has(p.node) })
+
 	mv.lastHandBack = now
 	chosen := handBacks(misplaced, max(handBackAtOnce, min(len(misplaced)/handBackShare, maxHandBacks)))
 	errs := make([]error, len(chosen))
@@ -53,6 +57,26 @@ func (mv *Mover) handBack() time.Duration {
 		}
 	}
 	return handBackEvery
+}
+
+// silentNodes reports for each preferred leader's node whether it has stopped responding. It asks only the
+// partition that this node has led the longest, because a new leader may have had no contact yet.
+func (mv *Mover) silentNodes(misplaced []ledPartition) map[storage.NodeID]bool {
+	longest := map[storage.NodeID]ledPartition{}
+	for _, p := range misplaced {
+		if !p.busy && p.led >= longest[p.node].led {
+			longest[p.node] = p
+		}
+	}
+
+	silent := map[storage.NodeID]bool{}
+	for node, p := range longest {
+		if r := mv.Env.Replicas.Get(p.Address); r != nil {
+			p.observe(r.Group.Status())
+			silent[node] = !p.recent(p.sinceContact)
+		}
+	}
+	return silent
 }
 
 func (mv *Mover) handTo(ctx context.Context, p ledPartition) error {
@@ -92,6 +116,7 @@ func (mv *Mover) misplaced() []ledPartition {
 			Address:       r.Address,
 			led:           now.Sub(lead.Since),
 			preferred:     first.Replica,
+			node:          first.Node,
 			stays:         true,
 			sinceContact:  -1,
 			sinceCaughtUp: -1,

@@ -33,20 +33,23 @@ type ledPartition struct {
 	led           time.Duration // how long this node has led continuously
 	here          bool          // this node is the preferred leader
 	preferred     storage.ReplicaID
-	stays         bool // the preferred leader's node is neither dead nor draining
-	voter         bool // the preferred leader is a voter
-	sinceContact  int  // ticks since the preferred leader responded; negative: never
+	node          storage.NodeID // of the preferred leader
+	stays         bool           // the preferred leader's node is neither dead nor draining
+	voter         bool           // the preferred leader is a voter
+	sinceContact  int            // ticks since the preferred leader responded; negative: never
 	sinceCaughtUp int
 	presentTicks  int           // limit for sinceContact and sinceCaughtUp
 	busy          bool          // a move, configuration change, transfer or deletion is in progress
 	failed        time.Duration // since the last attempt that failed; 0: none
 }
 
+// recent reports whether sinceContact or sinceCaughtUp is within its limit.
+func (p *ledPartition) recent(ticks int) bool { return ticks >= 0 && ticks <= p.presentTicks }
+
 // handsBack reports whether the preferred leader can take over now.
 func (p *ledPartition) handsBack() bool {
-	present := func(ticks int) bool { return ticks >= 0 && ticks <= p.presentTicks }
 	return !p.here && p.stays && p.voter && !p.busy && p.led >= ledFor &&
-		present(p.sinceContact) && present(p.sinceCaughtUp) && (p.failed == 0 || p.failed >= handBackAgain)
+		p.recent(p.sinceContact) && p.recent(p.sinceCaughtUp) && (p.failed == 0 || p.failed >= handBackAgain)
 }
 
 // handBacks chooses up to limit leaderships to transfer, the longest held first.

@@ -13,6 +13,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/standing"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -65,6 +66,7 @@ type Mover struct {
 	failed map[wire.Address]time.Time   // last failed transfer to the preferred leader
 
 	lastHandBack time.Time
+	flaps        standing.Flaps // among the preferred leaders of the partitions that this node leads
 
 	watch watchList
 
@@ -97,6 +99,7 @@ type moveWork struct {
 func (mv *Mover) Run() {
 	mv.works = map[wire.Address]*moveWork{}
 	mv.failed = map[wire.Address]time.Time{}
+	mv.flaps = standing.Flaps{}
 	defer mv.steps.Wait()
 	clock.Loop(mv.Env.Life, mv.Env.Clock, mv.Env.Meta.CaughtUp(), func() clock.Wake {
 		_, changed := mv.Env.Meta.Watch()
