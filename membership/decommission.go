@@ -8,6 +8,7 @@ import (
 
 	"github.com/stelelog/stele/internal/enum"
 	"github.com/stelelog/stele/internal/since"
+	"github.com/stelelog/stele/internal/standing"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -224,6 +225,10 @@ func (f *Facts) leave(k *Known, forced bool) Next {
 
 	if s := f.standbyFor(k); s != nil {
 		change.Voters = []raftlog.ReplicaID{s.Replica}
+	}
+
+	if k.Liveness.Automatic && standing.MayLeaveOneVoter(len(f.Conf.Voters)) {
+		forced = true // its disk goes in any case, and the quorum would go with it
 	}
 
 	after := f.confAfter(change)

@@ -160,6 +160,7 @@ func (m *Manager) Internals() access.Topics {
 		Broker:      brokerHost{tapSource{extHost{m}}},
 		Loader:      stager{m},
 		Status:      m.report,
+		LackOfRoom:  m.lackOfRoom,
 		Clocks:      m.time.Disagreement,
 		Fail:        m.fail,
 		ReadIndex:   m.readIndex,

@@ -9,12 +9,14 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/since"
+	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/local"
 	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/upkeep/gc"
+	"github.com/stelelog/stele/topic/internal/upkeep/move"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -25,10 +27,8 @@ func (m *Manager) Drain() (bytes uint64) { return m.producers.Drain() }
 // Undrain reverses Drain.
 func (m *Manager) Undrain() { m.producers.Undrain() }
 
-// PlannedDrain returns the moves that would empty a node, including those in progress, and the
-// replicas that have no destination. The node may already be draining. Moves to the node count
-// as canceled. Like Planned, it is a pure function.
-func PlannedDrain(members []metastore.Member, topics []metastore.Topic, node raftlog.NodeID) Plan {
+// planDrain returns a planner that has planned all moves off a node. With nil disks, every copy has room.
+func planDrain(members []metastore.Member, topics []metastore.Topic, node raftlog.NodeID, disks map[raftlog.NodeID]*move.Disk) *planner {
 	drained := make([]metastore.Member, len(members))
 	copy(drained, members)
 	for i := range drained {
@@ -40,9 +40,36 @@ func PlannedDrain(members []metastore.Member, topics []metastore.Topic, node raf
 	p := newPlanner(drained, withoutMovesTo(topics, node))
 
 	// Whether the node may leave is for the membership rules to say, and the caller may be about to force it.
-	p.node(node).mayStay = slices.ContainsFunc(members, func(m metastore.Member) bool { return m.Node == node && m.Liveness.Automatic })
+	automatic := slices.ContainsFunc(members, func(m metastore.Member) bool { return m.Node == node && m.Liveness.Automatic })
+	p.node(node).mayStay = p.node(node).mayStay && automatic
+
+	p.noteDisks(disks)
 	p.each(p.shrink, math.MaxInt)
 	p.each(p.drain, math.MaxInt)
+	return p
+}
+
+// lackOfRoom implements access.Topics.LackOfRoom.
+func (m *Manager) lackOfRoom(node raftlog.NodeID) string {
+	meta := m.cfg.Meta
+	if meta.ClusterVersion() < since.FreeSpace {
+		return ""
+	}
+
+	disks := m.mover.Disks(nil, disksWait)
+	p := planDrain(meta.Members(), meta.Topics(), node, disks)
+	p.parts = slices.DeleteFunc(p.parts, func(pp planPartition) bool { return pp.on(node) < 0 })
+
+	var outlook status.Outlook
+	p.noteLackOfRoom(&outlook)
+	return outlook.Space
+}
+
+// PlannedDrain returns the moves that would empty a node, including those in progress, and the
+// replicas that have no destination. The node may already be draining. Moves to the node count
+// as canceled. Like Planned, it is a pure function.
+func PlannedDrain(members []metastore.Member, topics []metastore.Topic, node raftlog.NodeID) Plan {
+	p := planDrain(members, topics, node, nil)
 
 	// The planner counts moves in progress as finished, so its plan does not list them.
 	var of Plan

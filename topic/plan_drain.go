@@ -14,8 +14,11 @@ const minCluster = 3
 
 // noteDepartures counts the members that stay, and marks the draining ones that may have to.
 func (p *planner) noteDepartures(members []metastore.Member) {
-	voters := 0
+	var allVoters, voters int // with and without the draining ones
 	for _, m := range members {
+		if !m.Liveness.Observer {
+			allVoters++
+		}
 		if m.Liveness.Draining() {
 			continue
 		}
@@ -32,6 +35,9 @@ func (p *planner) noteDepartures(members []metastore.Member) {
 			continue
 		}
 		p.unforced = append(p.unforced, n)
+		if m.Liveness.Automatic && !n.dead && standing.MayLeaveOneVoter(allVoters) {
+			continue // no further member is needed for it to leave
+		}
 
 		voteNeeded := !m.Liveness.Observer && voters < minCluster
 		n.mayStay = voteNeeded || m.Liveness.Dead || m.Liveness.Automatic

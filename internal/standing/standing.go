@@ -142,3 +142,11 @@ func Majority[C comparable](copies []C, ok func(C) bool) bool {
 	}
 	return n > len(copies)/2
 }
+
+// RequiredReplicas returns the number of members that t needs. A count that follows the cluster may fall to that.
+func RequiredReplicas(t *metastore.Topic) int { return int(cmp.Or(t.MinReplicas, t.Config.Replicas)) }
+
+// MayLeaveOneVoter reports whether a disposable member that stops may hand over to a single other one, given
+// the number of voters on the metadata. Two voters do not survive the loss of either disk, so that is how a
+// fleet of one is replaced. A cluster that has three voters keeps three.
+func MayLeaveOneVoter(voters int) bool { return voters < 3 }

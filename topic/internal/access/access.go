@@ -29,6 +29,9 @@ type Topics struct {
 	AwaitPoint func(context.Context) error
 	// Clocks describes how the clocks disagree, or returns "".
 	Clocks func() string
+	// LackOfRoom asks the members for their disks, for at most two seconds. It says how much space is
+	// missing to move all replicas off a node, or returns "".
+	LackOfRoom func(storage.NodeID) string
 	// Status describes the local replicas.
 	Status func() status.Report
 	// Fail cancels the node's lifetime context (Env.Life), and with it all calls and background
