@@ -62,7 +62,8 @@ func parseAcceptance(entry string) (a Acceptance, _ error) {
 	return a, nil
 }
 
-func (a Acceptance) covers(p Problem) bool {
+// Covers reports whether a accepts p.
+func (a Acceptance) Covers(p Problem) bool {
 	if p.More > 0 && a.Subject != (Subject{}) {
 		return false // p also stands for problems whose subjects are unknown
 	}
@@ -87,7 +88,7 @@ func (l *List) Accept(all []Problem) []Problem {
 	}
 
 	for i, p := range all {
-		all[i].Accepted = p.Accepted || slices.ContainsFunc(*accepted, func(a Acceptance) bool { return a.covers(p) })
+		all[i].Accepted = p.Accepted || slices.ContainsFunc(*accepted, func(a Acceptance) bool { return a.Covers(p) })
 	}
 	return all
 }

@@ -5,7 +5,11 @@ import "time"
 // MajorityLost precedes all advice to stop nodes after the loss of a majority. It does not depend on which
 // members are disposable, because a node that waits to join cannot know that.
 const MajorityLost = "Pause deploys and autoscaling, and do not stop a disposable node: its disk may hold the last copy. " +
+	"If a release crashes, restart the old image in place, on the same disks. " +
 	"\"A fleet without a majority\" in docs/recovery.md says how to save such disks and recover from them."
+
+// restartInPlace is the way back from a bad release that deletes no disk.
+const restartInPlace = "Restart the old image in place, as with `kubectl set image pods -l app=stele stele=OLD`."
 
 // The problems that package status derives from the members' reports.
 var (
@@ -304,10 +308,28 @@ var (
 	StopWaiting = &Kind{
 		Code:  "stop_waiting",
 		After: 10 * time.Second,
-		Title: "Node {node} was told to stop, but cannot hand over its replicas",
+		Title: "Node {node} was told to stop, but the cluster still needs it",
 		Advice: "Add a node, or remove the other cause that the detail gives. Until then, keep this node's disk. " +
-			"Make deploys add nodes before they remove any.",
+			"Make deploys add nodes before they remove any, and add a machine if a new node waits for one.",
 	}
+	TurnWaiting = StopWaiting.variant("After a minute, if it is not disposable",
+		"Start or repair the nodes that the detail names, and let them catch up. "+
+			"A second signal ends the wait, and what the detail lists is then offline until a node is back.").after(time.Minute)
+	RolloutHalted = &Kind{
+		Code:  "rollout_halted",
+		After: time.Minute,
+		Title: "Node {node} halts the deploy, because the next step is not safe",
+		Advice: "Delete no machine: the disks of the crashed nodes can bring the offline partitions back. " + restartInPlace +
+			" If those disks are gone, see `partitions_offline`. Accepting that problem lets the deploy go on, and lets it delete disks.",
+	}
+	HaltedByStore = RolloutHalted.variant("If a store has failed",
+		"See `machine_stopped` for the cause. If that is the new release: "+restartInPlace+
+			" Then undo the deploy. Accepting `machine_stopped` lets the deploy go on, and replace the nodes that still serve the store.")
+	HaltedByRestarts = RolloutHalted.variant("If a member keeps going down",
+		"Restart that member in place with an image that works, or repair its network. "+
+			"If it is disposable and the only one that fails, and `stele can-stop` allows it, you can instead delete its machine.")
+	HaltedBySoleMember = RolloutHalted.variant("In a fleet of one",
+		"Run the command that the detail gives. If the fleet is meant to grow, start a third node or accept this problem.")
 	InSyncStalled = &Kind{
 		Code:  "in_sync_stalled",
 		After: 10 * time.Minute,
@@ -706,6 +728,7 @@ var Kinds = []*Kind{
 	UpgradeUnfinished,
 	DecommissionStuck,
 	StopWaiting,
+	RolloutHalted,
 	InSyncStalled,
 	DisposalPending,
 	ZoneIndispensable,
@@ -794,6 +817,10 @@ var Kinds = []*Kind{
 var variants = []*Kind{
 	NodeReplaced,
 	NodeDisposable,
+	TurnWaiting,
+	HaltedByStore,
+	HaltedByRestarts,
+	HaltedBySoleMember,
 	ClusterLost,
 	RecurringJobsWaiting,
 	JobsTimingOut,

@@ -30,6 +30,7 @@ type Report struct {
 	Relays            []string      `json:",omitempty"` // members through which it reaches others
 	Clients           int           `json:",omitempty"` // that are connected to it
 	Stop              Stop          `json:",omitempty"`
+	Probe             Probe         `json:",omitempty"`
 	EraseWithin       time.Duration `json:",omitempty"`
 	// Problems are those of the node's components and of its clients.
 	Problems []problem.Problem `json:",omitempty"`
@@ -51,6 +52,15 @@ type Outlook struct {
 	NoRoom []storage.GroupID `json:",omitempty"`
 	Space  string            `json:",omitempty"`
 }
+
+// Probe says whether a node has been in sync. Releases up to 0.7.0 leave it empty, and count as having passed.
+type Probe string
+
+// The states of a node's probe.
+const (
+	ProbePending Probe = "pending"
+	ProbePassed  Probe = "passed" // for a disposable member, also before a restart
+)
 
 // Stop is the state of a node that wants to stop. It is empty for other nodes.
 type Stop string
