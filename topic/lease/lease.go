@@ -3,16 +3,19 @@ package lease
 import (
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/store/leasestate"
+	"github.com/stelelog/stele/topic/internal/wire"
 )
 
-// releaseTime bounds a release that no caller has asked for. The lease expires if it fails.
+// releaseTime bounds a release that has no caller's context to limit it. The lease expires if it fails.
 const releaseTime = 5 * time.Second
 
 // A Lease is held by this process until its context ends. It is safe for concurrent use.
@@ -36,9 +39,20 @@ func (l *Lease) Context() context.Context { return l.ctx }
 
 // Release ends the lease's context and lets another holder acquire it at once. If it fails,
 // the lease expires instead. It is harmless on a lease that was lost or released.
+//
+// Once ctx has ended, Release still tries for five seconds, or for the TTL if that is shorter. So ctx
+// may be the lease's own context, or that of a canceled request.
 func (l *Lease) Release(ctx context.Context) error {
 	l.end(ErrReleased)
-	return l.free(ctx)
+	err := l.free(ctx)
+	if err == nil || ctx == nil || ctx.Err() == nil {
+		return err
+	}
+
+	if failed := l.freeSoon(); failed != nil { // either attempt may yet take effect
+		return raftlog.Unknown(fmt.Errorf("lease: release %q: %w: %w", l.name, ctx.Err(), wire.WithoutOutcome(failed)))
+	}
+	return nil
 }
 
 func (l *Lease) free(ctx context.Context) error {
@@ -51,10 +65,12 @@ func (l *Lease) free(ctx context.Context) error {
 }
 
 // abandon frees a lease that nothing uses, or leaves its queue, if that is possible soon.
-func (l *Lease) abandon() {
+func (l *Lease) abandon() { _ = l.freeSoon() }
+
+func (l *Lease) freeSoon() error {
 	ctx, cancel := clock.WithTimeout(l.set.handle.Life(), monotonic, min(l.ttl, releaseTime))
 	defer cancel()
-	_ = l.free(ctx)
+	return l.free(ctx)
 }
 
 // begin starts to hold a lease that was granted by a command sent at the given time.
