@@ -6,6 +6,7 @@ import (
 
 	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/internal/invalid"
+	"github.com/stelelog/stele/topic/internal/batch"
 )
 
 // Run calls handler for each record, and commits in the background the records for which
@@ -17,7 +18,8 @@ import (
 //
 // If the handler fails or panics, its record is retried as Config.RetryDelay describes. By
 // default it is not, and Run returns an error that wraps a *RecordError. With Config.DeadLetter,
-// no failure of a handler ends Run.
+// no failure of a handler ends Run. The handler may change its record: a retry and a dead letter
+// get the original.
 //
 // Run always returns an error: that one, or one of Poll. It first waits for running handlers
 // and commits the processed records, for up to two seconds if ctx has ended. A failed record
@@ -71,11 +73,20 @@ type runner struct {
 // call reports whether r was processed, and returns an error if Run has to end.
 func (run runner) call(ctx context.Context, r *Record) (processed bool, err error) {
 	run.service.records.Add(1)
-	timedOut, err := run.process(ctx, run.site, r, func(ctx context.Context) error { return run.handler(ctx, *r) })
+	timedOut, err := run.process(ctx, run.site, r, func(ctx context.Context) error { return run.handler(ctx, run.forHandler(r)) })
 	if err != nil && (timedOut || r.claim.owned()) {
 		return false, r.failed(err)
 	}
 	return err == nil, nil
+}
+
+// forHandler returns r in a form that the handler may change.
+func (run runner) forHandler(r *Record) Record {
+	own := *r
+	if run.cfg.retries() { // otherwise a failed record is read again
+		own.Record = batch.CloneRecord(r.Record)
+	}
+	return own
 }
 
 // whileOwned returns a context that ends with ctx or with the ownership of k.

@@ -1,7 +1,6 @@
 package queue
 
 import (
-	"bytes"
 	"context"
 	"iter"
 	"strconv"
@@ -11,6 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/deliver/deadletter"
 	"github.com/stelelog/stele/topic/internal/machine/copystate"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
@@ -98,11 +98,7 @@ func (m *mailbox) letterAt(v *topic.View, p uint32) DeadLetter {
 	}
 
 	// The record's bytes belong to the view, which the scan reuses.
-	l.Key = bytes.Clone(l.Key)
-	l.Value = bytes.Clone(l.Value)
-	for i := range l.Headers {
-		l.Headers[i].Value = bytes.Clone(l.Headers[i].Value)
-	}
+	l.Record = batch.CloneRecord(l.Record)
 	return l
 }
 

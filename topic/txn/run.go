@@ -10,6 +10,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic/group"
 	"github.com/stelelog/stele/topic/internal/admit"
+	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/request"
 )
 
@@ -98,8 +99,16 @@ func (t *Transactor) step(ctx context.Context, records []group.Record, f func(*T
 	limit := t.service.env.Admit.Limit
 
 	for ; len(records) > 0 && output.Size() < limit.Quarter(runSize) && now().Sub(began) < runTime; records = records[1:] {
+		// Under a message limit, f may get the record again (see below), so its changes must not last.
+		original := records[0].Record
+		if limit.Half(MaxSize) < MaxSize {
+			records[0].Record = batch.CloneRecord(original)
+		}
+
 		output.Save()
-		if err := f(tx, &records[0]); err != nil {
+		err := f(tx, &records[0])
+		records[0].Record = original
+		if err != nil {
 			output.Restore()
 			if len(records) < all {
 				err = t.salvage(ctx, tx, err)
