@@ -28,4 +28,8 @@ func (a Jobs) Plus(b Jobs) Jobs {
 }
 
 // Finished counts the jobs of a queue that ended while the node led their partition.
-type Finished struct{ Acked, DeadLettered, Discarded, Removed atomic.Uint64 }
+type Finished struct {
+	Acked, DeadLettered, Discarded, Removed atomic.Uint64
+	// LettersRemoved counts the dead letters that were removed from their topic while they waited.
+	LettersRemoved atomic.Uint64
+}

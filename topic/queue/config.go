@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"time"
 
+	"go.uber.org/zap"
+
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/raftlog"
@@ -169,3 +171,29 @@ func millis(d time.Duration) queuestate.Millis {
 }
 
 func duration(m queuestate.Millis) time.Duration { return time.Duration(m) * time.Millisecond }
+
+// logResets logs the settings that a call of SetConfig has reset to their defaults, because its caller may
+// have meant to change only the fields that it set.
+func (q *Queue) logResets(old, given, stored Config) {
+	var reset []string
+	reset = appendReset(reset, "Visibility", old.Visibility, given.Visibility, stored.Visibility)
+	reset = appendReset(reset, "DeadLetter", old.DeadLetter, given.DeadLetter, stored.DeadLetter)
+	reset = appendReset(reset, "MaxAttempts", old.MaxAttempts, given.MaxAttempts, stored.MaxAttempts)
+	reset = appendReset(reset, "RetryDelay", old.RetryDelay, given.RetryDelay, stored.RetryDelay)
+	reset = appendReset(reset, "MaxRetryDelay", old.MaxRetryDelay, given.MaxRetryDelay, stored.MaxRetryDelay)
+	reset = appendReset(reset, "Timeout", old.Timeout, given.Timeout, stored.Timeout)
+	reset = appendReset(reset, "DeleteFinished", old.DeleteFinished, given.DeleteFinished, stored.DeleteFinished)
+
+	if len(reset) > 0 {
+		q.service.env.Logger.Warn("SetConfig replaces all settings of a queue, and has reset those that were left zero",
+			zap.String("topic", q.topic), zap.String("queue", q.settings.Name), zap.Strings("reset", reset))
+	}
+}
+
+func appendReset[T comparable](reset []string, name string, old, given, stored T) []string {
+	var zero T
+	if given != zero || stored == old {
+		return reset
+	}
+	return append(reset, fmt.Sprintf("%s was %v", name, old))
+}

@@ -26,7 +26,7 @@ func (q *Queue) peekConfig(ctx context.Context) (Config, error) {
 }
 
 // hasLetters implements access.Queues.HasLetters.
-func (q *Queue) hasLetters(ctx context.Context, deadLetter string, stale bool) (found bool, _ error) {
+func (q *Queue) hasLetters(ctx context.Context, deadLetter string) (found bool, _ error) {
 	source, err := q.service.deadLetterTarget(ctx, deadLetter)
 	if err != nil {
 		return false, err
@@ -34,7 +34,6 @@ func (q *Queue) hasLetters(ctx context.Context, deadLetter string, stale bool) (
 
 	own := metastore.Topic{Name: q.topic, Incarnation: q.home.Incarnation}
 	m := q.service.newMailbox(own, queuestate.Settings{Name: q.settings.Name, DeadLetter: deadLetter}, source)
-	m.stale = stale
 	if err := m.locate(ctx, topic.FromStart()); err != nil {
 		return false, err
 	}

@@ -124,6 +124,10 @@ func (q *Queue) Status(ctx context.Context) (s Status, err error) {
 // and running workers on all nodes use cfg from their next message on. Current leases
 // and delays keep their length.
 //
+// To change one field, start from the Config of Status. SetConfig logs the settings that zero fields
+// have reset. Letters that wait in a former dead-letter topic stay in the list of problems, so a change
+// of that topic also needs a quorum of the metadata.
+//
 // Errors include ErrNotFound, *metastore.InvalidError and, for a missing dead-letter
 // topic, metastore.ErrTopicNotFound.
 func (q *Queue) SetConfig(ctx context.Context, cfg Config) (err error) {
@@ -139,9 +143,14 @@ func (q *Queue) SetConfig(ctx context.Context, cfg Config) (err error) {
 		return err
 	}
 
+	old, unread := q.peekConfig(ctx) // only for the log, so it does not fail the call
+
 	op := queuestate.Op{Kind: queuestate.Update, Queue: q.id, Definitions: []queuestate.Definition{{Settings: settings}}}
 	if _, err := q.service.change(ctx, q.home, op); err != nil {
 		return err
+	}
+	if unread == nil {
+		q.logResets(old, cfg, configOf(settings))
 	}
 	return q.service.awaitSynced(ctx, q.home)
 }

@@ -33,7 +33,8 @@ type server struct {
 	requests chan *request
 	watchers watchers
 	incoming incoming
-	counts   letterCounts // of partition 0
+	counts   letterCounts  // of partition 0
+	recount  chan struct{} // holds a token after settings have changed
 	outcomes outcomes
 
 	failed    notify.Signal // there are dead letters to relay
@@ -49,6 +50,7 @@ func (s *Service) newServer(l ext.Leader) ext.Server {
 		Service:  s,
 		leader:   l,
 		requests: make(chan *request, maxOps),
+		recount:  make(chan struct{}, 1),
 		watchers: newWatchers(),
 		outcomes: outcomes{byQueue: map[queuestate.Token]outcome{}},
 	}
@@ -105,6 +107,8 @@ func (s *server) Handle(ctx context.Context, body []byte) (response []byte, err 
 		return s.listJobs(ctx, queuestate.Stage(limit), op)
 	case queuestate.Cancel:
 		return s.cancel(ctx, op)
+	case queuestate.Update:
+		return s.update(ctx, &request{format: format, limit: limit, op: op})
 	case kindLetters:
 		return s.serveLetters(ctx, op.Queue)
 	case kindRecheck:

@@ -10,8 +10,11 @@ import (
 	"sync/atomic"
 	"time"
 
+	"go.uber.org/zap"
+
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/labeled"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/internal/status"
@@ -43,6 +46,14 @@ type tally struct {
 	waiting    []talliedLetter
 	wasted     int  // see talliedLetter; since the last one
 	tidy       bool // the ledgers have what the last count found
+
+	removed removal // not reported yet
+}
+
+// A removal counts what has disappeared from a dead-letter topic, as by retention.
+type removal struct {
+	letters int   // that were waiting
+	unread  int64 // offsets that the tally had not reached, so they may have been such letters
 }
 
 type talliedLetter struct {
@@ -58,7 +69,10 @@ func (t *tally) drop(start storage.Offset, targets []mailTarget) {
 	wasted := 0
 	for _, l := range t.waiting {
 		switch {
-		case l.offset < start: // removed from the dead-letter topic
+		case l.offset < start:
+			if !targets[l.partition].Settled.Has(l.offset) {
+				t.removed.letters++
+			}
 		case targets[l.partition].Settled.Has(l.offset):
 			wasted += l.wasted + l.size
 		default:
@@ -103,9 +117,18 @@ func (t *tally) additions(p uint32, settled copystate.Ranges) (add copystate.Ran
 // update brings t up to date with m, which has been located. An error leaves it valid.
 func (t *tally) update(ctx context.Context, m *mailbox) error {
 	if t.source != m.stream.Source || t.partitions != m.knownPartitions(m.home) {
-		*t = tally{source: m.stream.Source, partitions: m.knownPartitions(m.home), tidy: true}
+		*t = tally{
+			source:     m.stream.Source,
+			partitions: m.knownPartitions(m.home),
+			next:       m.offsets.From,
+			tidy:       true,
+		}
 	}
-	if len(t.waiting) == 0 && t.tidy && max(t.next, m.offsets.From) >= m.offsets.To {
+	if m.offsets.From > t.next {
+		t.removed.unread += int64(m.offsets.From - t.next)
+		t.next = m.offsets.From
+	}
+	if len(t.waiting) == 0 && t.tidy && t.next >= m.offsets.To {
 		return nil
 	}
 
@@ -122,7 +145,6 @@ func (t *tally) update(ctx context.Context, m *mailbox) error {
 	}
 
 	t.drop(m.offsets.From, m.targets)
-	t.next = max(t.next, m.offsets.From)
 	t.tidy = false
 	m.offsets.From = t.next
 	if err := t.extend(ctx, m); err != nil {
@@ -172,7 +194,13 @@ func (t *tally) tidyLedgers(ctx context.Context, m *mailbox) {
 	}
 }
 
-// A letterCount is the tally of one queue on the leader of partition 0.
+// A letterKey names a queue, and its current or a former dead-letter topic.
+type letterKey struct {
+	queue queuestate.Token
+	topic string
+}
+
+// A letterCount is the tally for one letterKey on the leader of partition 0.
 type letterCount struct {
 	turn  chan struct{} // holds a token while tally is in use
 	tally tally
@@ -180,15 +208,29 @@ type letterCount struct {
 
 	mu      sync.Mutex
 	ended   bool
-	problem *problem.Tracker
+	leftAt  time.Time        // of the first count after the queue left the topic; zero while it is current
+	problem *problem.Tracker // while the topic is current
+	left    *problem.Tracker // afterwards
 }
 
-func (c *letterCount) publish(n uint64, subject problem.Subject, deadLetter string) {
+func (c *letterCount) publish(n uint64, subject problem.Subject, deadLetter, current string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.last.Store(&n)
+
+	if deadLetter == current {
+		c.leftAt = time.Time{}
+		c.left.End()
+	} else if c.leftAt.IsZero() {
+		c.leftAt = clock.System().Now()
+	}
+
 	switch {
 	case n == 0 || c.ended:
+		c.problem.End()
+		c.left.End()
+	case deadLetter != current:
+		c.left.Fail(subject, lettersLeft(subject, deadLetter, current))
 		c.problem.End()
 	case n == status.MaxLetters:
 		c.problem.Fail(subject, fmt.Errorf("%d or more waiting in %s", n, deadLetter))
@@ -197,52 +239,54 @@ func (c *letterCount) publish(n uint64, subject problem.Subject, deadLetter stri
 	}
 }
 
-// letterCounts holds a server's counts, by queue.
+// letterCounts holds a server's counts.
 type letterCounts struct {
-	mu      sync.Mutex
-	ended   bool
-	byQueue map[queuestate.Token]*letterCount
+	mu    sync.Mutex
+	ended bool
+	byKey map[letterKey]*letterCount
 }
 
-func (cs *letterCounts) get(id queuestate.Token, problems *problem.List) *letterCount {
+func (cs *letterCounts) get(key letterKey, problems *problem.List) *letterCount {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
-	if cs.byQueue == nil {
-		cs.byQueue = map[queuestate.Token]*letterCount{}
+	if cs.byKey == nil {
+		cs.byKey = map[letterKey]*letterCount{}
 	}
-	if cs.byQueue[id] == nil {
-		cs.byQueue[id] = &letterCount{
+	if cs.byKey[key] == nil {
+		cs.byKey[key] = &letterCount{
 			turn:    make(chan struct{}, 1),
 			ended:   cs.ended,
 			problem: problems.Track(problem.DeadLettersWaiting),
+			left:    problems.Track(problem.DeadLettersLeft),
 		}
 	}
-	return cs.byQueue[id]
+	return cs.byKey[key]
 }
 
 // last returns the result of a queue's last count, or nil.
-func (cs *letterCounts) last(id queuestate.Token) *uint64 {
+func (cs *letterCounts) last(key letterKey) *uint64 {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
-	if c := cs.byQueue[id]; c != nil {
+	if c := cs.byKey[key]; c != nil {
 		return c.last.Load()
 	}
 	return nil
 }
 
-// keep ends the counts of all queues but the given ones. If ended is set, no later count lists a problem.
-func (cs *letterCounts) keep(ids []queuestate.Token, ended bool) {
+// keep ends all counts but the given ones. If ended is set, no later count lists a problem.
+func (cs *letterCounts) keep(keys []letterKey, ended bool) {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
 	cs.ended = ended
-	maps.DeleteFunc(cs.byQueue, func(id queuestate.Token, c *letterCount) bool {
-		if slices.Contains(ids, id) {
+	maps.DeleteFunc(cs.byKey, func(key letterKey, c *letterCount) bool {
+		if slices.Contains(keys, key) {
 			return false
 		}
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.ended = true
 		c.problem.End()
+		c.left.End()
 		return true
 	})
 }
@@ -256,28 +300,46 @@ func (s *server) watchLetters(ctx context.Context) {
 			return
 		}
 	}
-	for pause := secondCount; clock.Sleep(ctx, s.env.Clock, pause, nil) == nil; pause = countEvery {
+	for pause := secondCount; clock.Sleep(ctx, s.env.Clock, pause, s.recount) == nil; pause = countEvery {
 		_ = s.countAll(ctx, true) // what is unavailable is a problem of its own
 	}
 }
 
-// countAll calls countLetters for each queue that has a dead-letter topic.
+// countAll calls countLetters for the current and former dead-letter topics of each queue.
 func (s *server) countAll(ctx context.Context, stale bool) error {
-	var ids []queuestate.Token
+	if s.env.Meta.ClusterVersion() < since.DeadLetterLedgers {
+		return nil
+	}
+
+	queues := map[queuestate.Token]queuestate.Settings{}
 	s.view(func(st *queuestate.State) {
 		for _, q := range st.Queues {
-			if q.DeadLetter != "" && s.env.Meta.ClusterVersion() >= since.DeadLetterLedgers {
-				ids = append(ids, q.ID)
-			}
+			queues[q.ID] = q.Settings
 		}
 	})
 
-	s.counts.keep(ids, false)
-	failures := make([]error, len(ids))
-	_ = eachPartition(len(ids), func(i uint32) error {
+	var keys []letterKey
+	for id, q := range queues {
+		names := s.formerTopics(q.Name).List()
+		if q.DeadLetter != "" && !slices.Contains(names, q.DeadLetter) {
+			names = append(names, q.DeadLetter)
+		}
+		for _, name := range names {
+			keys = append(keys, letterKey{id, name})
+		}
+	}
+
+	s.counts.keep(keys, false)
+	failures := make([]error, len(keys))
+	_ = eachPartition(len(keys), func(i uint32) error {
 		ctx, cancel := clock.WithTimeout(ctx, s.env.Clock, countEvery)
 		defer cancel()
-		_, failures[i] = s.countLetters(ctx, ids[i], stale)
+
+		n, err := s.countLetters(ctx, keys[i], stale)
+		if err == nil && n == 0 {
+			err = s.forgetIfDone(ctx, keys[i], queues[keys[i].queue].Name)
+		}
+		failures[i] = err
 		return nil
 	})
 	return errors.Join(failures...)
@@ -298,19 +360,23 @@ func (s *server) serveLetters(ctx context.Context, id queuestate.Token) ([]byte,
 		return nil, err
 	}
 
-	n, err := s.countLetters(ctx, id, false)
+	settings, err := s.settingsOf(id)
+	if err != nil {
+		return nil, err
+	}
+	n, err := s.countLetters(ctx, letterKey{id, settings.DeadLetter}, false)
 	return codec.AppendUvarints(nil, n), unchanged(err)
 }
 
 // countLetters counts a queue's waiting letters and lists them as a problem. If stale is set, it wakes no
 // replica that it does not write to.
-func (s *server) countLetters(ctx context.Context, id queuestate.Token, stale bool) (uint64, error) {
-	var settings queuestate.Settings
-	if err := s.viewQueue(id, func(q *queuestate.Queue, _, _ storage.Offset) { settings = q.Settings }); err != nil {
+func (s *server) countLetters(ctx context.Context, key letterKey, stale bool) (uint64, error) {
+	settings, err := s.settingsOf(key.queue)
+	if err != nil {
 		return 0, err
 	}
 
-	c := s.counts.get(id, s.env.Problems)
+	c := s.counts.get(key, s.env.Problems)
 	select {
 	case c.turn <- struct{}{}:
 		defer func() { <-c.turn }()
@@ -319,17 +385,19 @@ func (s *server) countLetters(ctx context.Context, id queuestate.Token, stale bo
 	}
 
 	own := metastore.Topic{Name: s.topicName(), Incarnation: s.leader.Partition().Incarnation}
-	letters, err := s.env.Meta.Topic(settings.DeadLetter)
-	noTopic := settings.DeadLetter == "" || errors.Is(err, metastore.ErrTopicNotFound)
+	letters, err := s.env.Meta.Topic(key.topic)
+	noTopic := key.topic == "" || errors.Is(err, metastore.ErrTopicNotFound)
 	inactive := err == nil && letters.State != metastore.TopicActive
 	if noTopic || inactive {
 		c.tally = tally{}
 		err = nil
 	} else if err == nil {
-		m := s.newMailbox(own, settings, home(letters))
+		m := s.newMailbox(own, queuestate.Settings{Name: settings.Name, DeadLetter: key.topic}, home(letters))
 		m.stale = stale
 		if err = m.locate(ctx, topic.FromStart()); err == nil {
 			err = c.tally.update(ctx, m)
+			s.reportRemoval(m, c.tally.removed)
+			c.tally.removed = removal{}
 		}
 	}
 	if err != nil {
@@ -337,6 +405,23 @@ func (s *server) countLetters(ctx context.Context, id queuestate.Token, stale bo
 	}
 
 	n := uint64(len(c.tally.waiting))
-	c.publish(n, problem.Subject{Topic: own.Name, Queue: settings.Name}, settings.DeadLetter)
+	c.publish(n, problem.Subject{Topic: own.Name, Queue: settings.Name}, key.topic, settings.DeadLetter)
 	return n, nil
+}
+
+// reportRemoval counts and logs the letters that can no longer be redriven.
+func (s *server) reportRemoval(m *mailbox, r removal) {
+	if r == (removal{}) {
+		return
+	}
+
+	log := s.env.Logger.With(zap.String("topic", m.of), zap.String("queue", m.queue), zap.String("dead_letter_topic", m.letters.Topic))
+	if r.letters > 0 {
+		s.loads.finished.Get(labeled.Key{Topic: m.of, Name: m.queue}).LettersRemoved.Add(uint64(r.letters))
+		log.Warn("waiting dead letters were removed from their topic; check its retention", zap.Int("letters", r.letters))
+	}
+	if r.unread > 0 {
+		log.Warn("records were removed from a dead-letter topic before they were counted; some may have been waiting",
+			zap.Int64("records", r.unread))
+	}
 }

@@ -76,7 +76,7 @@ func (s *server) Report(l *status.Leader) {
 				Acked:        q.Acked,
 				DeadLettered: q.DeadLettered,
 				Paused:       q.Paused,
-				Letters:      s.counts.last(q.ID),
+				Letters:      s.counts.last(letterKey{q.ID, q.DeadLetter}),
 				Ready:        q.Available(l.End) > 0,
 				Canceled:     q.Canceled,
 				Retries:      retries,

@@ -18,7 +18,7 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/permit"
-	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/settingrecord"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -55,8 +55,6 @@ type target[C any] struct {
 	read         func(context.Context) (C, error)
 	// peek, if not nil, is like read but wakes no partition. It needs a request to another node.
 	peek func(context.Context) (C, error)
-	// review, if not nil, reports the dead letters that a change has left behind.
-	review func(ctx context.Context, current C, left *problem.Tracker)
 	// write replaces the configuration from with to. It may return errChanged.
 	write func(ctx context.Context, from, to C) error
 	// hold, if not nil, names the fields that must keep their current value for now, and says why.
@@ -192,10 +190,13 @@ func (d *Declarer) Queue(ctx context.Context, topicName, name string, cfg queue.
 	}
 
 	letters := &letterGuard{
-		meta:        d.Topics.Internals().Env().Meta,
-		queue:       q,
-		subject:     problem.Subject{Topic: topicName, Queue: name},
-		incarnation: t.Incarnation,
+		queue: q,
+		former: settingrecord.FormerTopics{
+			Meta:        d.Topics.Internals().Env().Meta,
+			Topic:       topicName,
+			Queue:       name,
+			Incarnation: t.Incarnation,
+		},
 	}
 	err = follow(ctx, d, target[queue.Config]{
 		topic:       topicName,
@@ -209,10 +210,9 @@ func (d *Declarer) Queue(ctx context.Context, topicName, name string, cfg queue.
 			s, err := q.Status(ctx)
 			return s.Config, err
 		},
-		peek:   func(ctx context.Context) (queue.Config, error) { return queue.Internals().PeekConfig(q, ctx) },
-		write:  letters.write,
-		hold:   letters.hold,
-		review: letters.review,
+		peek:  func(ctx context.Context) (queue.Config, error) { return queue.Internals().PeekConfig(q, ctx) },
+		write: letters.write,
+		hold:  letters.hold,
 	})
 	if err != nil {
 		return nil, err
@@ -225,7 +225,7 @@ func (d *Declarer) Queue(ctx context.Context, topicName, name string, cfg queue.
 func follow[C any](ctx context.Context, d *Declarer, t target[C]) error {
 	host := d.Topics.Internals()
 	env := host.Env()
-	key := settingKey(t.topic, t.queue)
+	key := settingrecord.Key(t.topic, t.queue)
 	log := env.Logger.With(zap.String("topic", t.topic))
 	if t.queue != "" {
 		log = log.With(zap.String("queue", t.queue))
@@ -282,13 +282,13 @@ func (t *target[C]) record(meta *metastore.Store) (string, error) {
 	if meta.IsMirror() {
 		return "", nil
 	}
-	setting, _, err := meta.Setting(settingKey(t.topic, t.queue))
+	setting, _, err := meta.Setting(settingrecord.Key(t.topic, t.queue))
 	return setting, err
 }
 
 // compare calls merge with the current configuration and the result of record.
 func (t *target[C]) compare(fields []field[C], current C, setting string) plan[C] {
-	of, last, err := decode(setting)
+	of, last, err := settingrecord.Decode(setting)
 	if err != nil || of != t.incarnation {
 		last = nil
 	}
@@ -311,7 +311,7 @@ func (t *target[C]) apply(ctx context.Context, meta *metastore.Store, log *zap.L
 		return p, err
 	}
 
-	key := settingKey(t.topic, t.queue)
+	key := settingrecord.Key(t.topic, t.queue)
 	if t.hold != nil && !meta.IsMirror() {
 		t.held, t.whyHeld = t.hold(ctx, current, t.declared)
 	}
@@ -331,7 +331,7 @@ func (t *target[C]) apply(ctx context.Context, meta *metastore.Store, log *zap.L
 		return p, err
 	}
 	if len(p.changed) > 0 {
-		setting = p.during.encode(t.incarnation)
+		setting = p.during.Encode(t.incarnation)
 		if err := meta.SetSetting(ctx, key, setting); err != nil {
 			return p, err
 		}
@@ -340,7 +340,7 @@ func (t *target[C]) apply(ctx context.Context, meta *metastore.Store, log *zap.L
 		}
 		log.Info("applied the declared settings", zap.Strings("settings", p.changed))
 	}
-	t.recorded = p.after.encode(t.incarnation)
+	t.recorded = p.after.Encode(t.incarnation)
 	if t.recorded != setting {
 		err = meta.SetSetting(ctx, key, t.recorded)
 	}

@@ -7,9 +7,14 @@ import (
 	"strings"
 	"time"
 
+	"github.com/stelelog/stele/internal/settingrecord"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic/queue"
 )
+
+// requested follows the name of a field, for the declared values that were left to an operator. Releases that
+// do not know such an entry drop it, and the operator's change then counts as the operator's choice.
+const requested = ".requested"
 
 // A field is one setting of a configuration C.
 type field[C any] struct {
@@ -107,14 +112,14 @@ type plan[C any] struct {
 	pending []string
 	// during is stored before config is applied, and after afterwards, so that an interrupted
 	// change is not taken for an operator's.
-	during, after owned
+	during, after settingrecord.Values
 }
 
 // merge decides which declared values to apply. A field belongs to the program while it has a value
 // that a declaration gave it, or requested from an operator. Without a record of that, it does if it has
 // its default or the declared value. isNew allows the changes that are unsafe for existing records.
-func merge[C any](fields []field[C], current, declared, defaults C, last owned, isNew bool) plan[C] {
-	p := plan[C]{config: current, during: owned{}, after: owned{}}
+func merge[C any](fields []field[C], current, declared, defaults C, last settingrecord.Values, isNew bool) plan[C] {
+	p := plan[C]{config: current, during: settingrecord.Values{}, after: settingrecord.Values{}}
 	for _, f := range fields {
 		has := f.text(&current)
 		wants := f.text(&declared)

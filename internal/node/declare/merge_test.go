@@ -1,17 +1,14 @@
 package declare
 
 import (
-	_ "embed"
-	"encoding/hex"
-	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
+	"github.com/stelelog/stele/internal/settingrecord"
 	"github.com/stelelog/stele/metastore"
-	"github.com/stelelog/stele/storage"
 )
 
 // Whatever builds start in whatever order, and wherever they crash, retention never shrinks and an
@@ -20,7 +17,7 @@ func TestMergeKeepsDataAndOperatorChanges(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		ages := rapid.SampledFrom([]time.Duration{0, time.Hour, 2 * time.Hour, 3 * time.Hour})
 		current := topicConfig{Retention: metastore.Retention{Age: ages.Draw(t, "created")}}
-		var last owned
+		var last settingrecord.Values
 		byOperator := false
 		t.Repeat(map[string]func(*rapid.T){
 			"operator": func(*rapid.T) { current.Retention.Age, byOperator = 90*time.Minute, last != nil },
@@ -42,33 +39,5 @@ func TestMergeKeepsDataAndOperatorChanges(t *testing.T) {
 				}
 			},
 		})
-	})
-}
-
-//go:embed testdata/setting-v1.hex
-var goldenHex string
-
-func TestFormat(t *testing.T) {
-	want := owned{"Visibility": {"30s", "1m0s"}, "DeadLetter": {""}}
-	setting := want.encode(storage.Incarnation{7})
-	require.Equal(t, strings.TrimSpace(goldenHex), hex.EncodeToString([]byte(setting)))
-	topic, got, err := decode(setting)
-	require.NoError(t, err)
-	require.Equal(t, storage.Incarnation{7}, topic)
-	require.Equal(t, want, got)
-	for n := range setting {
-		_, _, err := decode(setting[:n])
-		require.Error(t, err, "%d bytes", n)
-	}
-}
-
-func FuzzFormat(f *testing.F) {
-	f.Add(owned{"a": {"b", "c"}}.encode(storage.Incarnation{7}))
-	f.Fuzz(func(t *testing.T, setting string) {
-		if topic, o, err := decode(setting); err == nil {
-			_, again, err := decode(o.encode(topic))
-			require.NoError(t, err)
-			require.Equal(t, o, again)
-		}
 	})
 }

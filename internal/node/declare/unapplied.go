@@ -29,8 +29,6 @@ func (t *target[C]) watch(lifetime context.Context, c clock.Clock, meta *metasto
 	defer unapplied.End()
 	replaced := list.Track(problem.DeclarationReplaced)
 	defer replaced.End()
-	letters := list.Track(problem.DeadLettersLeft)
-	defer letters.End()
 
 	read := t.read
 	if t.peek != nil {
@@ -46,7 +44,6 @@ func (t *target[C]) watch(lifetime context.Context, c clock.Clock, meta *metasto
 		case err == nil && found.State != metastore.TopicActive: // it may yet be undeleted
 			unapplied.End()
 			replaced.End()
-			letters.End()
 			continue
 		}
 
@@ -79,12 +76,6 @@ func (t *target[C]) watch(lifetime context.Context, c clock.Clock, meta *metasto
 		others := slices.DeleteFunc(pending, func(name string) bool { return slices.Contains(left, name) })
 		t.report(unapplied, current, left)
 		t.report(replaced, current, others)
-
-		if t.review != nil && !meta.IsMirror() {
-			ctx, cancel := clock.WithTimeout(lifetime, c, recheckInterval)
-			t.review(ctx, current, letters)
-			cancel()
-		}
 	}
 }
 

@@ -41,6 +41,12 @@ var QueueLoads = Table[status.QueueLoads]{
 			emit(float64(f.Removed.Load()), k.Topic, k.Name, "removed")
 		}
 	}, "topic", "queue", "result"),
+	CounterVec("queue_dead_letters_removed_total", "Dead letters that were removed from their topic while they waited.",
+		func(s status.QueueLoads, emit Emit) {
+			for k, f := range s.Finished {
+				emit(float64(f.LettersRemoved.Load()), k.Topic, k.Name)
+			}
+		}, "topic", "queue"),
 }
 
 func deepest(jobs map[labeled.Key]status.Jobs) map[labeled.Key]status.Jobs {

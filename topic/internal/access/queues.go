@@ -16,8 +16,7 @@ type Queues[Queue, Config, Job any] struct {
 	// PeekConfig is like Config, but wakes no replica. Its result may be stale.
 	PeekConfig func(q *Queue, ctx context.Context) (Config, error)
 	// HasLetters reports whether dead letters of q wait in a topic, which need not be its current dead-letter topic.
-	// If stale is set, it wakes no replica.
-	HasLetters func(q *Queue, ctx context.Context, topic string, stale bool) (bool, error)
+	HasLetters func(q *Queue, ctx context.Context, topic string) (bool, error)
 	// Backlogs returns what q has left to do in each partition.
 	Backlogs func(q *Queue, ctx context.Context) ([]Backlog, error)
 	// ReplayAt is Replay with an offset for every partition, which must be in its range.

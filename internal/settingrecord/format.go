@@ -1,4 +1,6 @@
-package declare
+// Package settingrecord stores in the metadata what the settings of a topic or queue do not show: which
+// values a declaration has set, and which dead-letter topics a queue has had.
+package settingrecord
 
 import (
 	"crypto/sha256"
@@ -22,7 +24,7 @@ import (
 //
 // Sizes in parentheses are in bytes, and other numbers are uvarints.
 //
-// A letterGuard stores a former dead-letter topic in the same form, with "/former" after the queue's name.
+// FormerTopics are stored in the same form, with "/former" after the queue's name.
 const (
 	formatVersion = 1
 	maxText       = 8 << 10
@@ -30,18 +32,16 @@ const (
 
 var errMalformed = errors.New("malformed record of declared settings")
 
-// owned maps the name of a field to the values that a declaration may have given it.
-type owned map[string][]string
+// Values maps the name of a field to the values that a declaration may have given it.
+type Values map[string][]string
 
-// requested follows the name of a field, for the declared values that were left to an operator. Releases that
-// do not know such an entry drop it, and the operator's change then counts as the operator's choice.
-const requested = ".requested"
-
-func settingKey(topic, queue string) string {
+// Key returns the key of the setting for a topic and one of its queues, or for the topic if queue is empty.
+func Key(topic, queue string) string {
 	return fmt.Sprintf("_stele.declared.%x", sha256.Sum256([]byte(topic+"/"+queue)))
 }
 
-func (o owned) encode(topic storage.Incarnation) string {
+// Encode returns the setting for an incarnation of the topic.
+func (o Values) Encode(topic storage.Incarnation) string {
 	b := binary.AppendUvarint(append([]byte{formatVersion}, topic[:]...), uint64(len(o)))
 	for _, name := range slices.Sorted(maps.Keys(o)) {
 		b = binary.AppendUvarint(codec.AppendBytes(b, name), uint64(len(o[name])))
@@ -52,11 +52,12 @@ func (o owned) encode(topic storage.Incarnation) string {
 	return string(b)
 }
 
-func decode(setting string) (topic storage.Incarnation, o owned, err error) {
+// Decode reverses Encode.
+func Decode(setting string) (topic storage.Incarnation, o Values, err error) {
 	d := codec.NewDecoder([]byte(setting), errMalformed)
 	d.Version(formatVersion)
 	copy(topic[:], d.Take(uint64(len(topic))))
-	o = owned{}
+	o = Values{}
 	for n := d.Count(2); n > 0 && !d.Failed(); n-- {
 		name := d.String(maxText)
 		var values []string
