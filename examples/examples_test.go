@@ -26,7 +26,7 @@ func TestPrograms(t *testing.T) {
 func TestReplicatedMapIsShort(t *testing.T) {
 	source, err := os.ReadFile("statemachine/replicatedmap/main.go")
 	require.NoError(t, err)
-	require.LessOrEqual(t, strings.Count(string(source), "\n"), 78+14, "a map on hashicorp/raft takes 78 lines; a secret, a log and a clean stop add 14")
+	require.LessOrEqual(t, strings.Count(string(source), "\n"), 78+18, "a map on hashicorp/raft takes 78 lines; a secret, a log and a stop with a deadline add 18")
 }
 
 func TestReplicatedMapSurvivesARestart(t *testing.T) {

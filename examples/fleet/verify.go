@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
+	"os"
 	"time"
 
 	"github.com/stelelog/stele"
@@ -19,9 +21,10 @@ func verify(ctx context.Context, f *fleet, acknowledged []string) error {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
 	client, err := stele.Connect(ctx, stele.ClientConfig{
-		Cluster: "shop",
-		Addrs:   []string{f.list()[0].peer},
-		Secret:  []byte(f.secret),
+		Cluster:    "shop",
+		Addrs:      []string{f.list()[0].peer},
+		Secret:     []byte(f.secret),
+		LogHandler: slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}),
 	})
 	if err != nil {
 		return err

@@ -186,7 +186,7 @@ func (h *host) markDead(ctx context.Context) error {
 	}
 	fmt.Fprintln(h.out, plan)
 
-	if err := h.nodes["c"].Shutdown(ctx); err != nil {
+	if err := shutDown(h.nodes["c"]); err != nil {
 		return err
 	}
 	if err := until(ctx, func() bool { return member(a, "c").Liveness.Dead }); err != nil {
@@ -293,4 +293,11 @@ func (h *host) decommission(ctx context.Context) error {
 	}
 	fmt.Fprintln(h.out, "d cannot return with its old directory")
 	return nil
+}
+
+// shutDown has a deadline of its own. Without one, it would wait for as long as another node is down.
+func shutDown(node *stele.Node) error {
+	grace, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	return node.Shutdown(grace)
 }

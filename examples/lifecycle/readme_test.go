@@ -4,6 +4,7 @@ package main
 
 import (
 	"io"
+	"log/slog"
 	"testing"
 	"testing/synctest"
 
@@ -25,10 +26,11 @@ func TestREADME(t *testing.T) {
 		check(h.bootstrap(ctx))
 		dir := t.TempDir()
 		network := h.network.Transport("d")
+		logs := slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelError})
 
-		node, err := stele.Open(ctx, stele.Config{Cluster: "shop", Name: "d", Dir: dir, Transport: network, Join: []string{"a", "b"}})
+		node, err := stele.Open(ctx, stele.Config{Cluster: "shop", Name: "d", Dir: dir, Transport: network, Join: []string{"a", "b"}, LogHandler: logs})
 		check(err)
-		defer node.Shutdown(ctx)
+		defer shutDown(node)        // calls node.Shutdown with a fresh deadline
 		check(node.WaitReady(ctx))  // joined as a learner, and node.AppliedCaughtUp() is true
 		check(node.WaitInSync(ctx)) // promoted to voter
 		leaving, err := node.Decommission(ctx, "c", stele.DecommissionOptions{})

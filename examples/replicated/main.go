@@ -36,9 +36,16 @@ func main() {
 	check(err)
 	check(node.WaitReady(ctx)) // the first start needs all three
 	running, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
-	context.AfterFunc(running, stop)            // a second signal kills
-	err = greet(ctx, node, running.Done())      // produces until the signal
-	check(errors.Join(err, node.Shutdown(ctx))) // waits until the others can spare it
+	context.AfterFunc(running, stop)        // a second signal kills
+	err = greet(ctx, node, running.Done())  // produces until the signal
+	check(errors.Join(err, shutDown(node))) // node.Shutdown waits, here for up to a minute, until the others can spare it
+}
+
+// shutDown has a deadline of its own. Without one, it would wait for as long as another node is down.
+func shutDown(node *stele.Node) error {
+	grace, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	return node.Shutdown(grace)
 }
 
 // greet writes until stop is closed. The signal does not cancel ctx, so a write in progress completes.

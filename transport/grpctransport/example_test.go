@@ -50,7 +50,13 @@ func run(ctx context.Context, cfg stele.Config, port net.Listener, creds credent
 	if err != nil {
 		return err
 	}
-	defer node.Shutdown(ctx)
+	defer func() {
+		grace, cancel := context.WithTimeout(context.Background(), time.Minute)
+		defer cancel()
+		if err := node.Shutdown(grace); err != nil {
+			slog.Error("shutdown", "error", err)
+		}
+	}()
 
 	<-ctx.Done()
 	return nil

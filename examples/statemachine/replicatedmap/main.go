@@ -17,6 +17,7 @@ import (
 	"os/signal"
 	"strings"
 	"syscall"
+	"time"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/topic/state"
@@ -57,7 +58,11 @@ func main() {
 	ctx := context.Background()
 	node, err := stele.Open(ctx, cfg)
 	check(err)
-	defer node.Shutdown(ctx)
+	defer func() {
+		grace, cancel := context.WithTimeout(context.Background(), time.Minute)
+		defer cancel()
+		slog.Info("stopped", "error", node.Shutdown(grace))
+	}()
 	check(node.WaitReady(ctx))
 
 	m := Map{}
