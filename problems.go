@@ -7,6 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"go.uber.org/zap"
+
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/node/eventloop"
 	"github.com/stelelog/stele/internal/problem"
@@ -124,6 +126,10 @@ func (n *Node) survey(ctx context.Context) status.Survey {
 	s.New = n.progress.NewPartitions(s.Topics, now)
 	if !source.Client { // it surveys too rarely, and gets the members' results
 		n.problems.SetStalled(n.progress.Observe(&s, now))
+		for _, e := range n.progress.NewlyExposed(&s, now) {
+			n.log.Warn("a consumer group reads a topic whose queue has DeleteFinished, and loses records when it falls behind; "+
+				"use Retention.Age instead", zap.String("topic", e.Topic), zap.String("queue", e.Queue), zap.String("group", e.Group))
+		}
 	}
 
 	derived := n.problems.Accept(status.Diagnose(&s))

@@ -99,6 +99,7 @@ type Queue struct {
 	Name                                        string
 	Depth, Leased, Delayed, Acked, DeadLettered uint64 `json:",omitempty"`
 	Paused                                      bool   `json:",omitempty"`
+	DeleteFinished                              bool   `json:",omitempty"` // releases up to 0.7.0 leave it out
 	// Letters counts the dead letters that wait in all partitions. Only partition 0 has it, once it has counted.
 	Letters *uint64 `json:",omitempty"`
 

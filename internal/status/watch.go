@@ -32,6 +32,7 @@ type Watch struct {
 	mu        sync.Mutex
 	histories map[Taker]History
 	appeared  map[storage.GroupID]time.Time // when each partition was first seen; zero if before the node's start
+	exposed   map[ExposedGroup]time.Time    // when each was last seen
 }
 
 // A Taker names a queue, or one partition of a consumer group.

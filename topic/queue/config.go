@@ -69,7 +69,8 @@ type Config struct {
 
 	// DeleteFinished deletes records from the topic, whatever their age, once all
 	// of its queues have settled them and the earlier records of their partition.
-	// Readers, consumer groups and Replay can then no longer read them.
+	// Readers, consumer groups and Replay can then no longer read them. The members
+	// log a warning if a consumer group reads the topic.
 	DeleteFinished bool
 }
 

@@ -84,6 +84,8 @@ func (s *server) Report(l *status.Leader) {
 				Failures:     o.failures,
 				Timeouts:     o.timeouts,
 				Error:        o.cause,
+
+				DeleteFinished: q.DeleteFinished,
 			})
 		}
 	})

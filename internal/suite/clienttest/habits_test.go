@@ -232,3 +232,27 @@ func TestDeadLettersThatReachTheirRetentionAreCounted(t *testing.T) {
 		require.Equal(h, 1, h.memberLog.FilterFieldKey("dead_letter_topic").FilterField(zap.Int64("records", 1)).Len())
 	})
 }
+
+func TestDeleteFinishedOnTheTopicOfAGroupIsLogged(t *testing.T) {
+	onMemberAndClient(t, 1, func(h *habit) {
+		warned := func() (groups []string) {
+			virtual.Sleep(31 * time.Second)
+			for _, line := range h.memberLog.FilterMessageSnippet("DeleteFinished").All() {
+				groups = append(groups, line.ContextMap()["group"].(string))
+			}
+			return groups
+		}
+
+		h.Create("jobs", stele.TopicConfig{})
+		must(h.caller.CreateQueue(h.Ctx, "jobs", "q", stele.QueueConfig{DeleteFinished: true}))
+		q := must(h.caller.CreateQueue(h.Ctx, "t", "q", stele.QueueConfig{}))
+		must(h.caller.NewConsumer(h.Ctx, stele.ConsumerConfig{Group: "earlier", Topics: []string{"t"}}))
+		require.Empty(h, warned(), "either alone is harmless")
+
+		require.NoError(h, q.SetConfig(h.Ctx, stele.QueueConfig{DeleteFinished: true}))
+		require.Equal(h, []string{"earlier"}, warned())
+
+		must(h.caller.NewConsumer(h.Ctx, stele.ConsumerConfig{Group: "later", Topics: []string{"jobs"}}))
+		require.Equal(h, []string{"earlier", "later"}, warned(), "each is logged once")
+	})
+}
