@@ -197,16 +197,7 @@ func startCluster(ctx context.Context, names ...string) *exampleCluster {
 	for _, node := range c.nodes {
 		check(node.WaitInSync(ctx))
 	}
-
-	// A new cluster has version 1 until all members have announced theirs, so none may stop before that.
-	for {
-		info, err := c.nodes[names[0]].DescribeCluster(ctx)
-		check(err)
-		if info.Version > 1 {
-			return c
-		}
-		time.Sleep(10 * time.Millisecond)
-	}
+	return c
 }
 
 func (c *exampleCluster) open(ctx context.Context, cfg stele.Config) *stele.Node {

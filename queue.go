@@ -98,7 +98,10 @@ func (n *Node) CreateQueue(ctx context.Context, topic, name string, cfg QueueCon
 //
 // Only members notice that a declared setting of a queue was replaced later.
 func (n *Node) EnsureQueue(ctx context.Context, topic, name string, cfg QueueConfig) (*Queue, error) {
-	return request(ctx, n, "Node.EnsureQueue", func(p *parts) (*Queue, error) { return p.declarer.Queue(ctx, topic, name, cfg) })
+	return request(ctx, n, "Node.EnsureQueue", func(p *parts) (*Queue, error) {
+		n.awaitFirstVersion(ctx, p)
+		return p.declarer.Queue(ctx, topic, name, cfg)
+	})
 }
 
 // OpenQueue returns an existing queue of a topic, or ErrQueueNotFound.

@@ -224,6 +224,9 @@ func (n *Node) notMemberReason() string {
 // removed (*RemovedError) or failed. If ctx ends first, the error has the outcome Retry, gives
 // the reason and matches ctx.Err().
 //
+// In a new cluster, it also waits up to three seconds for the members to agree on the cluster version,
+// so that all features stay available if a member stops next.
+//
 // A ready node may still be catching up. Use [Node.WaitInSync] before stopping another.
 func (n *Node) WaitReady(ctx context.Context) error {
 	if err := checkContext(ctx, "Node.WaitReady"); err != nil {
@@ -232,12 +235,17 @@ func (n *Node) WaitReady(ctx context.Context) error {
 
 	timer := clock.System().NewTimer(n.cfg.Tick)
 	defer timer.Stop()
-	for {
+	for awaited := false; ; {
 		r, on := n.readiness()
 		var again <-chan time.Time
 		switch r.Code {
 		case Ready:
-			return nil
+			if awaited {
+				return nil
+			}
+			n.awaitFirstVersion(ctx, n.parts.Load())
+			awaited = true
+			continue // the node may have closed meanwhile
 		case Closed:
 			return raftlog.Retry(ErrClosed)
 		case Removed, Fenced, NotRecovered, Failed:
@@ -433,6 +441,7 @@ func (n *Node) WaitInSync(ctx context.Context) error {
 		case err != nil:
 			return err
 		case notify.Closed(check.Done()):
+			n.awaitFirstVersion(ctx, n.parts.Load())
 			return nil
 		case ctx.Err() != nil:
 			return raftlog.Retry(fmt.Errorf("%w: not in sync: %s: %w", ErrNotReady, check.Missing(), ctx.Err()))

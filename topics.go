@@ -107,6 +107,7 @@ func (n *Node) CreateTopic(ctx context.Context, name string, cfg TopicConfig) (T
 func (n *Node) EnsureTopic(ctx context.Context, name string, cfg TopicConfig) (Topic, error) {
 	return request(ctx, n, "Node.EnsureTopic", func(p *parts) (Topic, error) {
 		n.awaitPlacement(ctx, p, cfg)
+		n.awaitFirstVersion(ctx, p)
 		return p.declarer.Topic(ctx, name, cfg)
 	})
 }

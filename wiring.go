@@ -60,8 +60,10 @@ type parts struct {
 	drains   departure.Planner
 	gate     departure.Gate
 
-	opened      time.Time
-	versionHeld atomic.Bool // the wait for a new cluster's version and zones has timed out
+	opened         time.Time
+	versionAwaited atomic.Pointer[time.Time] // when awaitFirstVersion began to wait; monotonic
+	versionHeld    atomic.Bool               // the wait for a new cluster's version and zones has timed out
+	aborted        atomic.Bool               // Abort was called, possibly during Close
 }
 
 // failure returns the error that stopped the raft host or the metadata store, if any.

@@ -122,6 +122,7 @@ const lost = time.Second
 //
 // Property: H8
 func TestReadinessFollowsTheLeader(t *testing.T) {
+	const tick = 50 * time.Millisecond
 	const heartbeat, travels = 100 * time.Millisecond, 20 * time.Millisecond
 	testcluster.Run(t, testcluster.Options{Seed: 72}, func(c *testcluster.Cluster) {
 		t := c.T
@@ -136,7 +137,7 @@ func TestReadinessFollowsTheLeader(t *testing.T) {
 			c.Isolate(i)
 			cut := time.Now()
 			for c.Node(i).Readiness().Ready() {
-				require.LessOrEqual(t, time.Since(cut), lost+travels)
+				require.LessOrEqual(t, time.Since(cut), lost+tick, "a learner notices at the next tick")
 				c.Sleep(time.Millisecond)
 			}
 			require.Equal(t, stele.NoLeader, c.Node(i).Readiness().Code)
