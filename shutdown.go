@@ -282,7 +282,11 @@ func (n *Node) Close(ctx context.Context) error {
 // Abort stops the node like a crash, without transferring leadership or flushing. It returns
 // when the node has stopped. It is idempotent, and interrupts a Close in progress.
 func (n *Node) Abort() {
-	abort := func(p *parts) error { p.host.Abort(); return nil }
+	abort := func(p *parts) error {
+		p.aborted.Store(true)
+		p.host.Abort()
+		return nil
+	}
 	if p := n.parts.Load(); p != nil && p.host != nil && n.isClosed() {
 		_ = abort(p) // interrupts the leadership transfers of a running Close
 	}
@@ -334,6 +338,9 @@ func (n *Node) shutdown(endHost func(*parts) error) error {
 			errs = append(errs, endHost(p))
 		}
 		_ = p.topics.Shutdown(n.ctx) // n.ctx has ended, so this does not wait; awaitCallbacks does
+		if !p.aborted.Load() {
+			n.net.AnnounceClose()
+		}
 		errs = append(errs, n.net.Close(), p.meta.Close())
 	} else {
 		errs = append(errs, n.net.Close())

@@ -59,6 +59,8 @@ func (n *Network) classify(ctx context.Context, needs *permit.Needs, method stri
 	switch p := n.parts.Load(); method {
 	case probeMethod, fenceReasonMethod, clientMethod, metastore.MethodMirror, status.Method, status.MethodProblems:
 		needs.Anyone()
+	case watchMethod:
+		needs.Anyone()
 	case limitMethod, partMethod: // the call that a part answers was admitted
 		needs.Anyone()
 	case relayMethod, fenceMethod, membership.Method, membership.MethodJoin, membership.MethodPromote, membership.MethodHeartbeat,

@@ -34,6 +34,10 @@ type link struct {
 	displaced bool                 // another node has answered a probe at its address, and the peer none since
 	checked   time.Time            // when a caller last probed the silent peer
 
+	watched bool // a watch is in flight
+	stopped bool // the peer has announced its stop, and has answered no later probe
+	stops   int  // the number of such announcements
+
 	via       raftlog.NodeID // the relay in use; 0 for the direct path
 	viaMissed int            // probes through via since the last answer
 }
@@ -43,8 +47,12 @@ func (l *link) up() bool { return l.seen && l.missed < brokenAfter }
 
 // silent reports whether the peer is known not to answer: no path has worked for more than patience
 // rounds, or none ever has and the metadata agree. The latter spares a new node the wait. A peer whose
-// address another node has taken is silent at once, or that node's responses would count as its own.
+// address another node has taken is silent at once, or that node's responses would count as its own. So is a
+// peer that has announced its stop.
 func (l *link) silent(patience int) bool {
+	if l.stopped {
+		return true
+	}
 	return l.via == 0 && (l.displaced || l.missed > patience || (!l.seen && l.down))
 }
 

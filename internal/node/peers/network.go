@@ -31,8 +31,9 @@
 // A peer that has answered on no path for half of CallTimeout is silent, and so is one that has
 // never answered and that the metadata list as down. Calls in flight to it are abandoned, and new
 // ones fail unsent, so their callers go on to another node. This is the only place that knows.
+// A member that closes tells its peers, and is then silent at once; see stop.go.
 //
-// Probe runs one goroutine per probe in flight, and a relayed stream has one more than
+// Probe runs one goroutine per probe or watch, and a relayed stream has one more than
 // its handler. Close waits for the latter.
 package peers
 
@@ -113,6 +114,7 @@ type Network struct {
 	entrance      atomic.Pointer[string] // nil unless a client has one
 	responded     atomic.Bool            // a member has responded since a client last checked
 	limit         atomic.Int64           // see Limit
+	watchers      watchers
 	held          heldResponses
 	clientHold    atomic.Pointer[error] // see HoldClients
 }
@@ -123,6 +125,8 @@ func New(cfg Config) *Network {
 	n.relay.held = map[relayKey]int{}
 	n.held.maxBytes = cfg.RelayBytes
 	n.held.patience = cfg.CallTimeout
+	n.watchers.stopping = make(chan struct{})
+	n.watchers.waiting = map[uint64]bool{}
 	n.joins.silent = map[string]bool{}
 	return n
 }
@@ -373,6 +377,8 @@ func (n *Network) route(ctx context.Context, from transport.Peer, direct bool, m
 		return nil, raftlog.Retry(n.cfg.ErrNotReady)
 	case !n.serves(from):
 		return nil, raftlog.Retry(n.cfg.ErrNotReady)
+	case method == watchMethod:
+		return n.answerWatch(ctx, from), nil
 	case method == status.Method:
 		return n.report(from, req)
 	case method == status.MethodProblems:

@@ -90,7 +90,11 @@ func (n *Network) Probe(ctx context.Context) {
 	defer ticker.Stop()
 	for newRound := false; n.Fenced() == nil; {
 		for _, p := range n.dueProbes(newRound) {
-			probing.Go(func() { n.probe(ctx, p) })
+			probing.Go(func() {
+				if watchable := n.probe(ctx, p); watchable {
+					n.watch(ctx, p.to)
+				}
+			})
 		}
 		n.sampleDisk()
 		select {
@@ -160,29 +164,31 @@ func (n *Network) dueProbes(newRound bool) (due []path) {
 	return due
 }
 
-// probe sends one probe and records its result.
-func (n *Network) probe(ctx context.Context, along path) {
+// probe sends one probe and records its result. It reports whether the peer has answered directly, and
+// supports watchMethod.
+func (n *Network) probe(ctx context.Context, along path) (watchable bool) {
 	addr, ok := n.Addr(along.to)
 	if !ok {
-		return
+		return false
 	}
 	ctx, cancel := clock.WithTimeout(ctx, clock.System(), probeTimeout)
 	defer cancel()
+	stops := n.prober.stopsOf(along.to)
 	b, err := n.callVia(ctx, along, addr, probeMethod, nil)
 	var reply probeReply
 	switch remote, _ := errors.AsType[*transport.RemoteError](err); {
 	case err == nil:
 		if reply, err = decodeProbeReply(b); err != nil || reply.node != along.to {
 			n.noteFailure(ctx, along, cmp.Or(err, errOtherNode))
-			return
+			return false
 		}
 	case remote != nil && strings.HasPrefix(remote.Code, fenceCode):
 		n.handleFenceCode(addr, remote.Code)
-		return
+		return false
 	case remote == nil || along.via != 0 || (remote.Code != codeUnsupported && remote.Code != raftlog.OutcomeRefused.String()):
 		// A direct "unsupported" or refusal comes from a live peer of an older release. All else is a failure.
 		n.noteFailure(ctx, along, err)
-		return
+		return false
 	} // otherwise an older release has answered
 	n.responded.Store(true)
 
@@ -190,8 +196,8 @@ func (n *Network) probe(ctx context.Context, along path) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	l := p.mu.links[along.to]
-	if l == nil {
-		return
+	if l == nil || l.stops != stops { // the announcement of a stop may have overtaken this response
+		return false
 	}
 
 	via := l.via
@@ -204,6 +210,7 @@ func (n *Network) probe(ctx context.Context, along path) {
 	// impairment returns its argument while there is no path, so regaining one counts as a change.
 	before := l.impairment(metastore.NeverReached)
 	l.disk = reply.disk
+	l.stopped = false
 	l.answered(along.via)
 	if l.via != via || silent {
 		n.publishLocked()
@@ -212,6 +219,7 @@ func (n *Network) probe(ctx context.Context, along path) {
 	if l.impairment(metastore.NeverReached) != before {
 		notify.Wake(p.news)
 	}
+	return reply.watchable && along.via == 0
 }
 
 // publishLocked brings the routes up to date with the links.
@@ -257,7 +265,7 @@ func (n *Network) nameOf(node raftlog.NodeID) string {
 
 // answerProbe responds to a probe. direct is false if it was relayed.
 func (n *Network) answerProbe(from transport.Peer, direct bool) ([]byte, error) {
-	if n.parts.Load() == nil {
+	if n.parts.Load() == nil || notify.Closed(n.watchers.stopping) {
 		return nil, raftlog.Retry(n.cfg.ErrNotReady)
 	}
 	r := n.roster.Load()
@@ -267,13 +275,13 @@ func (n *Network) answerProbe(from transport.Peer, direct bool) ([]byte, error) 
 	member = member && n.known(from)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	reply := probeReply{node: r.self, disk: p.mu.disk}
+	reply := probeReply{node: r.self, disk: p.mu.disk, watchable: true}
 	if isClient(from.Node) && n.serves(from) {
 		p.noteClientLocked(from, direct)
 	}
 	if l := p.mu.links[node]; l != nil && member && direct {
 		p.mu.contacts[node] = contact{from.Process, p.mu.round}
-		if _, done := p.mu.early[node]; !l.up() && !done { // it may have just started
+		if _, done := p.mu.early[node]; (!l.up() || l.stopped) && !done { // it may have just started
 			p.mu.early[node] = true
 			notify.Wake(p.wake)
 		}

@@ -17,9 +17,13 @@ import (
 // A probe is a call with an empty request. Releases before cluster version 5 refuse
 // it, and are sent nothing else that is described here. The response is:
 //
-//	version 1 | responder's node v | disk 1 | count v | node that it can relay to v ...
+//	version 1 | responder's node v | disk 1 | count v | node that it can relay to v ... | watchable 1
 //
-// disk is 0, or the metastore.Impairment DiskFull or DiskFailing.
+// disk is 0, or the metastore.Impairment DiskFull or DiskFailing. watchable is 1, or is left out by a
+// release without watchMethod, which is then not called.
+//
+// A watch is a call with an empty request. Its response is empty while the responder runs, and is a
+// probe's response once it stops.
 //
 // Relayed traffic starts with an envelope:
 //
@@ -36,6 +40,7 @@ import (
 // other error is about the relaying itself.
 const (
 	probeMethod = "link.probe"
+	watchMethod = "link.watch"
 	relayMethod = "link.relay"
 	relayedCode = "relayed "
 
@@ -48,9 +53,10 @@ const (
 var errMalformed = raftlog.Refused(errors.New("stele: malformed relay message"))
 
 type probeReply struct {
-	node    raftlog.NodeID
-	disk    metastore.Impairment
-	reaches []raftlog.NodeID
+	node      raftlog.NodeID
+	disk      metastore.Impairment
+	reaches   []raftlog.NodeID
+	watchable bool
 }
 
 func (r probeReply) encode() []byte {
@@ -58,6 +64,9 @@ func (r probeReply) encode() []byte {
 	b = binary.AppendUvarint(append(b, byte(r.disk)), uint64(len(r.reaches)))
 	for _, node := range r.reaches {
 		b = binary.AppendUvarint(b, uint64(node))
+	}
+	if r.watchable {
+		b = append(b, 1)
 	}
 	return b
 }
@@ -74,6 +83,7 @@ func decodeProbeReply(b []byte) (r probeReply, err error) {
 	for range d.Count(1) {
 		r.reaches = append(r.reaches, raftlog.NodeID(d.Uvarint()))
 	}
+	r.watchable = d.Len() > 0 && d.Byte() == 1
 	return r, d.Err()
 }
 

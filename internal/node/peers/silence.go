@@ -33,12 +33,18 @@ func (n *Network) abandonSilentLocked() {
 	routes := maps.Clone(*p.routes.Load())
 	for node, l := range p.mu.links {
 		if rt := routes[node]; rt != nil && rt.via == 0 && l.silent(n.patience()) {
-			clock.System().AfterFunc(probeInterval, rt.abandon)
-			routes[node] = newRoute(0)
-			routes[node].silent.Store(true)
+			routes[node] = rt.silence(probeInterval)
 		}
 	}
 	p.routes.Store(&routes)
+}
+
+// silence abandons the calls on a route after a delay, and returns the silent route that replaces it.
+func (rt *route) silence(delay time.Duration) *route {
+	clock.System().AfterFunc(delay, rt.abandon)
+	next := newRoute(rt.via)
+	next.silent.Store(true)
+	return next
 }
 
 // noteFailure keeps the reason why a direct probe failed, unless it only ran out of time.
