@@ -17,6 +17,7 @@ func (n *Node) Internals() adapter.Node {
 		Await:         n.awaitComponents,
 		Status:        n.statusSource,
 		ReadyProbe:    n.readyProbe,
+		Drained:       n.drained,
 		Survey:        n.survey,
 		Problems:      n.problems,
 		RequireMember: n.requireMember,
@@ -26,6 +27,11 @@ func (n *Node) Internals() adapter.Node {
 		Gate:          n.net.Gate(),
 		Credentials:   n.credentials,
 	}
+}
+
+func (n *Node) drained() bool {
+	p := n.parts.Load()
+	return p != nil && p.gate.Closing()
 }
 
 func (n *Node) components() adapter.Parts {

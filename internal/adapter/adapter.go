@@ -31,6 +31,8 @@ type Node struct {
 	Status func() status.Source
 	// ReadyProbe returns what stele.Node.ReadyHandler responds.
 	ReadyProbe func() (ok bool, code, reason string)
+	// Drained reports whether ReadyProbe fails because the node is leaving the cluster. It is cheap to call.
+	Drained func() bool
 	// Survey asks all members for their reports, and lists the problems.
 	Survey func(context.Context) status.Survey
 	// Problems takes those of the node's components.

@@ -40,6 +40,7 @@ type Daemon struct {
 	flags     *Flags
 	admin     *admin.Handler
 	server    *http.Server
+	drained   func() bool
 	unready   atomic.Pointer[Unready]
 	failed    chan error    // receives the errors of the listeners
 	heldKafka *heldListener // nil without -kafka and -restore-archive auto
@@ -99,6 +100,7 @@ func Start(ctx context.Context, n *Flags, stderr io.Writer, unready *Unready) (_
 		Metrics: config.Metrics,
 		HTTP:    web.Addr(),
 		flags:   n,
+		drained: node.Internals().Drained,
 		failed:  make(chan error, 2),
 	}
 	d.SetUnready(unready)
@@ -189,6 +191,7 @@ func (d *Daemon) handler() (_ http.Handler, err error) {
 	}
 	d.admin, err = admin.New(d.Node, config)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		d.CloseIfLeaving(w)
 		switch why := d.unready.Load(); {
 		case r.URL.Path == "/ready" && why != nil && d.Node.Readiness().Ready():
 			w.Header().Set("Content-Type", "application/json")

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"os"
 	"time"
 
@@ -99,8 +100,13 @@ func (d *Daemon) rejoinable(ctx context.Context) bool {
 // stopping is the response of /ready from the start of Flags.StopDelay.
 var stopping = &Unready{Code: "stopping", Reason: "the process is stopping"}
 
-// IsDelaying reports whether the process serves only until load balancers have noticed its stop.
-func (d *Daemon) IsDelaying() bool { return d.unready.Load() == stopping }
+// CloseIfLeaving asks a client to close its connection if the process serves only until load balancers
+// have noticed that it stops or leaves the cluster. The client's next connection goes to another instance.
+func (d *Daemon) CloseIfLeaving(w http.ResponseWriter) {
+	if d.unready.Load() == stopping || d.drained() {
+		w.Header().Set("Connection", "close")
+	}
+}
 
 // delayStop fails /ready, and returns after Flags.StopDelay, on a signal, or when ctx ends. A
 // program that was not ready gets no requests, and needs no delay.
@@ -114,6 +120,9 @@ func (d *Daemon) delayStop(ctx context.Context, signals <-chan os.Signal) {
 	case <-signals:
 	case <-ctx.Done():
 	}
+
+	// This closes the connections that were idle throughout. Doing it earlier would race with the requests of busy ones.
+	d.server.SetKeepAlivesEnabled(false)
 }
 
 // WaitToStop first waits for Flags.StopDelay, so that what follows is decided just before the stop.

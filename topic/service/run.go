@@ -125,9 +125,7 @@ func run(ctx context.Context, signals <-chan os.Signal, f *flag.FlagSet, args []
 
 // ServeHTTP serves the application's routes, once it has started.
 func (p *process) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if p.IsDelaying() {
-		w.Header().Set("Connection", "close") // a new connection goes to another instance
-	}
+	p.CloseIfLeaving(w)
 	if s := p.service.Load(); s != nil {
 		s.Mux.ServeHTTP(w, r)
 		return

@@ -34,6 +34,7 @@ type Server struct {
 	config      Config
 	token       atomic.Pointer[string] // replaces config.Token, unless that is empty
 	gate        *permit.Gate
+	drained     func() bool
 	cluster     string
 	log         *zap.Logger
 	mux         *http.ServeMux
@@ -57,6 +58,7 @@ func New(node *stele.Node, config Config) *Server {
 		node:    node,
 		config:  config,
 		gate:    parts.Gate,
+		drained: parts.Drained,
 		cluster: parts.Status().Cluster,
 		log:     cmp.Or(config.Logger, parts.Logger.Named("admin")),
 	}

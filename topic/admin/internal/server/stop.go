@@ -49,11 +49,11 @@ func (c *requestCounter) close() <-chan struct{} {
 	return c.empty
 }
 
-// lastOfConnection has the client send no more on this connection if the node stops:
-// what it sends while connections are closed is lost, and it would not know whether
-// anything came of it. It is called before the answer begins.
+// lastOfConnection asks the client to close its connection if the node stops or is about to refuse
+// writes. A load balancer only steers new connections away, and a request that is sent while the
+// server closes the connection has an unknown outcome. It must be called before the response begins.
 func (s *Server) lastOfConnection(w http.ResponseWriter) {
-	if s.lifetime.Err() != nil {
+	if s.lifetime.Err() != nil || s.drained() {
 		w.Header().Set("Connection", "close")
 	}
 }
