@@ -296,3 +296,64 @@ func TestABackupDuringALoadHasAllOfItOrNothing(t *testing.T) {
 		require.Equal(f, map[string]bool{"[]": true, "[old]": true}, seen)
 	})
 }
+
+// chunks returns the number of full chunks in a machine's topic.
+func (f fixture) chunks(topic string) (n int) {
+	for _, record := range f.Read(topic) {
+		n += len(record.Value) / (512 << 10)
+	}
+	return n
+}
+
+// failLoad calls Load with a source that fails after its first chunk, and gives the cleanup time.
+func (f fixture) failLoad(r *state.Replica[int]) {
+	f.Helper()
+	u := &upload{midway: func() error { return errNotAllowed }}
+	require.ErrorIs(f, r.Load(f.ctx, u.open), errNotAllowed)
+	time.Sleep(time.Second)
+}
+
+func TestFailedLoadsDoNotAccumulate(t *testing.T) {
+	withCluster(t, 1, func(f fixture) {
+		r := f.open(0, new(list), state.Config{})
+		for range 3 {
+			f.failLoad(r)
+			require.Zero(f, f.chunks(r.Topic()))
+		}
+
+		ctx, cancel := context.WithCancel(f.ctx)
+		defer cancel()
+		late := &upload{midway: func() error { cancel(); return nil }}
+		require.ErrorIs(f, r.Load(ctx, late.open), stele.ErrRetry)
+		time.Sleep(time.Second)
+		require.Zero(f, f.chunks(r.Topic()))
+
+		var db database
+		require.NoError(f, f.open(0, &db, state.Config{}).Load(f.ctx, listOf("old")))
+		require.Equal(f, []string{"old"}, db.Items)
+		require.Equal(f, db.Items, f.items(0))
+	})
+}
+
+func TestCleanupRemovesCrashedLoadsAndSparesARunningOne(t *testing.T) {
+	withCluster(t, 1, func(f fixture) {
+		for range 3 {
+			dying := &upload{midway: func() error { f.Kill(0); return nil }}
+			require.Error(f, f.open(0, new(list), state.Config{}).Load(f.ctx, dying.open))
+			f.Restart(0)
+		}
+
+		r := f.open(0, new(list), state.Config{})
+		other := f.open(0, new(list), state.Config{})
+		time.Sleep(40 * time.Second)
+		running := &upload{item: "old", midway: func() error {
+			time.Sleep(40 * time.Second) // only now do the crashed loads count as abandoned
+			f.failLoad(other)
+			return nil
+		}}
+		require.NoError(f, r.Load(f.ctx, running.open))
+
+		require.Equal(f, 3, f.chunks(r.Topic()), "the running load's chunk, and one on each side")
+		require.Equal(f, []string{"old"}, f.items(0))
+	})
+}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/topic/state"
 )
 
@@ -127,7 +128,7 @@ func TestAHungSnapshotIsTakenOver(t *testing.T) {
 
 		f.open(0, new(list), cfg)
 		time.Sleep(70 * time.Second)
-		require.Positive(f, f.start(0, hung.Topic(), 0))
+		require.Positive(f, f.start(0, hung.Topic(), 1), "the claims are trimmed behind the new snapshot")
 	})
 }
 
@@ -145,19 +146,81 @@ func TestFailedSnapshotsDoNotAccumulate(t *testing.T) {
 		cfg := state.Config{SnapshotBytes: 1 << 10}
 		r := f.open(0, &scripted{write: write}, cfg)
 		f.open(0, &scripted{write: write}, cfg)
-		chunks := func() (n int) {
-			for _, record := range f.Read(r.Topic()) {
-				n += len(record.Value) / chunk
-			}
-			return n
-		}
 
 		f.add(r, 1, 1<<10)
 		time.Sleep(100 * time.Second)
-		require.Equal(f, 1, chunks())
+		require.Equal(f, 1, f.chunks(r.Topic()))
 
 		repaired.Store(true)
 		time.Sleep(100 * time.Second)
-		require.Zero(f, chunks())
+		require.Zero(f, f.chunks(r.Topic()))
+	})
+}
+
+func TestACanaryAfterAFailedSnapshotLeavesAReadableOne(t *testing.T) {
+	for earlier := range 3 {
+		withCluster(t, 1, func(f fixture) {
+			old := f.open(0, new(list), state.Config{})
+			for range earlier {
+				f.add(old, 1, 1)
+				require.NoError(f, old.Snapshot(f.ctx))
+			}
+
+			f.add(old, 1, 1)
+			failing := &scripted{write: func(w io.Writer) error {
+				_, _ = w.Write(make([]byte, 513<<10))
+				return io.ErrUnexpectedEOF
+			}}
+			require.Error(f, f.open(0, failing, state.Config{}).Snapshot(f.ctx))
+			require.NoError(f, f.open(0, new(canary), state.Config{}).Snapshot(f.ctx))
+			time.Sleep(10 * time.Second)
+			require.Len(f, f.items(0), earlier+1)
+
+			require.NoError(f, old.Snapshot(f.ctx))
+			require.Zero(f, f.chunks(old.Topic()), "the next snapshot removes the failed one")
+		})
+	}
+}
+
+func TestCloseInterruptsTheCallsOfANodeThatIsCutOff(t *testing.T) {
+	withCluster(t, 3, func(f fixture) {
+		r := f.open(0, new(list), state.Config{})
+		results := make(chan error, 5)
+		cut := make(chan struct{})
+		u := &upload{midway: func() error { <-cut; return nil }}
+		go func() { results <- r.Load(f.ctx, u.open) }()
+		time.Sleep(time.Second)
+
+		f.Partition(0)
+		close(cut)
+		go func() { results <- r.Load(f.ctx, listOf("old")) }()
+		go func() { results <- r.Snapshot(f.ctx) }()
+		go func() { results <- r.Read(f.ctx, nil) }()
+		go func() { results <- errOf(r.Propose(f.ctx, nil)) }()
+		time.Sleep(time.Second)
+
+		require.NoError(f, r.Close(f.ctx))
+		time.Sleep(time.Millisecond)
+		require.Len(f, results, cap(results))
+		for range cap(results) {
+			require.ErrorContains(f, <-results, "the machine is closed")
+		}
+	})
+}
+
+func TestCloseInterruptsCallsWhileASnapshotIsBlocked(t *testing.T) {
+	withCluster(t, 1, func(f fixture) {
+		released := make(chan struct{})
+		defer close(released)
+		r := f.open(0, &scripted{write: func(io.Writer) error { <-released; return nil }}, state.Config{})
+		result := make(chan error, 1)
+		go func() { result <- r.Snapshot(f.ctx) }()
+		time.Sleep(time.Second)
+
+		require.ErrorIs(f, r.Close(f.Within(time.Second)), stele.ErrRetry)
+		require.Len(f, result, 1)
+		require.ErrorIs(f, <-result, state.ErrClosed)
+		require.ErrorIs(f, r.ReadLocal(f.ctx, nil), state.ErrClosed)
+		require.ErrorIs(f, errOf(r.Propose(f.ctx, nil)), state.ErrClosed)
 	})
 }

@@ -182,7 +182,7 @@ func Open[R any](ctx context.Context, node *stele.Node, name string, m Machine[R
 		return nil, err
 	}
 
-	engine := rsm.Start(log, adapt(m), rsm.Config{SnapshotBytes: cfg.SnapshotBytes})
+	engine := rsm.Start(log, adapt(m), rsm.Config{SnapshotBytes: cfg.SnapshotBytes, HostFormat: true})
 	machines := parts.States.Internals()
 	closed := make(chan struct{})
 	r := &Replica[R]{
@@ -243,7 +243,7 @@ func (r *Replica[R]) Propose(ctx context.Context, command []byte) (R, error) {
 // Commands wait while f runs; other reads do not. f must not call r. If f is nil, Read only
 // waits.
 func (r *Replica[R]) Read(ctx context.Context, f func()) error {
-	end, err := r.engine.End(ctx)
+	end, err := r.engine.EndUnlessStopped(ctx)
 	if err != nil {
 		return err
 	}
@@ -280,7 +280,8 @@ func (r *Replica[R]) Err() error { return r.engine.Err() }
 
 // Close stops the machine on this node. When it returns nil, no method of the machine runs
 // any more. If ctx ends while one is blocked, the error matches ctx.Err(). Close is
-// idempotent. Closing the node also stops the machine, but does not wait for it.
+// idempotent. Closing the node also stops the machine, but does not wait for it. Calls that wait
+// for the cluster fail with ErrClosed.
 func (r *Replica[R]) Close(ctx context.Context) error {
 	if ctx == nil {
 		return &stele.NilContextError{Call: "Replica.Close"}

@@ -82,6 +82,10 @@ const (
 	noticeFailure = 1
 )
 
+// loadFailed is the number of an empty chunk which says that the load with its id will never be committed.
+// No marker has that id either.
+const loadFailed = math.MaxUint64
+
 // A chunkKey is the key of a part of a snapshot.
 type chunkKey struct {
 	id     uint64

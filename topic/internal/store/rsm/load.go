@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 
+	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/request"
@@ -52,20 +53,32 @@ func (p *progress) checkEmpty() error {
 // Load makes every replica of an empty machine restore a snapshot, and returns once this one has.
 // The cluster must have version since.StateLoads.
 func (r *Replica[R]) Load(ctx context.Context, snapshot func() (io.WriterTo, error)) error {
+	return r.untilStop(ctx, func(ctx context.Context) error { return r.load(ctx, snapshot) })
+}
+
+func (r *Replica[R]) load(ctx context.Context, snapshot func() (io.WriterTo, error)) error {
 	// A program may call Load at every start, long after its old state is gone.
 	p, err := r.currentProgress(ctx)
 	if err = cmp.Or(err, p.checkEmpty()); err != nil {
 		return err
 	}
 
+	open := func() (io.WriterTo, error) {
+		source, err := snapshot()
+		if err == nil { // a node without the old state may repeat Load often
+			notify.Wake(r.loadWake)
+		}
+		return source, err
+	}
 	m, err := r.log.writeChunks(ctx, progress{}, func(w io.Writer) error {
-		return r.runSnapshot(func() error { return copySnapshot(w, snapshot) })
+		return r.runSnapshot(func() error { return copySnapshot(w, open) })
 	})
 	if err != nil {
+		r.abandonLoad(m)
 		if request.IsUnknown(err) {
 			err = raftlog.Retry(err) // chunks alone load nothing
 		}
-		return r.appendError(err)
+		return err
 	}
 
 	p, err = r.appendControl(ctx, envelope{kind: kindLoad}, m.encode())

@@ -30,6 +30,9 @@ type Config struct {
 	// Serve, if not nil, is started whenever the replica has caught up. Restore waits for it to
 	// return.
 	Serve func(context.Context)
+	// HostFormat says that the host defines the format of snapshots. No cluster version then ensures that
+	// all nodes can read what this one writes.
+	HostFormat bool
 }
 
 // A Replica applies a log to a Machine on one node. It is safe for concurrent use.
@@ -42,14 +45,17 @@ type Replica[R any] struct {
 	durable       Durable // nil unless machine implements Durable
 	serve         func(context.Context)
 	snapshotBytes int64
+	hostFormat    bool
 	session       uint64
 	logger        *zap.Logger
 	site          *hostcall.Site
 	turns         *problem.Calls // of applySome
 
+	lifetime     context.Context // ends when the replica is asked to stop, or has stopped
 	stop         context.CancelCauseFunc
 	done         chan struct{}
 	snapshotWake chan struct{}
+	loadWake     chan struct{} // a load has begun or failed
 	snapshotting chan struct{} // has a value while a snapshot is written
 
 	snapshots, snapshotFailures, restores atomic.Uint64
@@ -103,10 +109,12 @@ func Start[R any](l *Log, m Machine[R], cfg Config) *Replica[R] {
 		machine:       m,
 		serve:         cfg.Serve,
 		snapshotBytes: cmp.Or(cfg.SnapshotBytes, 8<<20),
+		hostFormat:    cfg.HostFormat,
 		session:       l.env.Rand() | 1,
 		logger:        l.env.Logger.With(zap.String("topic", l.topic.Name)),
 		done:          make(chan struct{}),
 		snapshotWake:  make(chan struct{}, 1),
+		loadWake:      make(chan struct{}, 1),
 		snapshotting:  make(chan struct{}, 1),
 	}
 	r.state.machineLock = newMachineLock()
@@ -115,12 +123,11 @@ func Start[R any](l *Log, m Machine[R], cfg Config) *Replica[R] {
 	r.turns = l.env.Problems.Calls(problem.Subject{Worker: "state machine " + l.topic.Name, Topic: l.topic.Name}, applyLimit)
 	r.mu.waiters = map[uint64]*waiter[R]{}
 
-	var ctx context.Context
-	ctx, r.stop = context.WithCancelCause(l.env.Life)
+	r.lifetime, r.stop = context.WithCancelCause(l.env.Life)
 	go func() {
 		err := fmt.Errorf("%w: it ended its goroutine", ErrFailed) // stays if the machine calls runtime.Goexit
-		defer func() { r.finish(ctx, err) }()
-		err = r.follow(ctx)
+		defer func() { r.finish(r.lifetime, err) }()
+		err = r.follow(r.lifetime)
 	}()
 	return r
 }
@@ -129,18 +136,54 @@ func (r *Replica[R]) finish(ctx context.Context, err error) {
 	switch {
 	case errors.Is(err, ErrFailed), ctx.Err() == nil && !errors.Is(err, topic.ErrTopicDeleted) && !errors.Is(err, ErrPosition):
 		r.logger.Error("a state machine has stopped on this node", zap.Error(err))
-	case r.log.env.Life.Err() != nil:
-		err = raftlog.Retry(ext.Ended(r.log.env.Life))
-	case ctx.Err() != nil:
-		err = ErrClosed
+	case ctx.Err() != nil || r.log.env.Life.Err() != nil:
+		err = r.closedError()
 	}
 
-	r.stop(nil)
 	r.mu.Lock()
 	r.mu.err = err
 	r.mu.changed.Broadcast()
 	r.mu.Unlock()
+	r.stop(nil) // after the error is set, so that the calls that this interrupts report it
 	close(r.done)
+}
+
+// closedError returns the error of a replica that was stopped by its owner or by its node.
+func (r *Replica[R]) closedError() error {
+	if r.log.env.Life.Err() != nil {
+		return raftlog.Retry(ext.Ended(r.log.env.Life))
+	}
+	return ErrClosed
+}
+
+// stopReason is like Err, but also returns an error while a stop waits for the machine's code.
+func (r *Replica[R]) stopReason() error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.stopReasonLocked()
+}
+
+func (r *Replica[R]) stopReasonLocked() error {
+	if r.mu.err == nil && r.lifetime.Err() != nil {
+		return r.closedError()
+	}
+	return r.mu.err
+}
+
+// untilStop calls f with a context that also ends when the replica is asked to stop.
+func (r *Replica[R]) untilStop(ctx context.Context, f func(context.Context) error) error {
+	if ctx == nil {
+		return topic.ErrNoContext
+	}
+
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(r.lifetime, cancel)()
+
+	if err := f(ctx); err != nil {
+		return r.callError(err)
+	}
+	return nil
 }
 
 // Stop asks the replica to stop.
@@ -169,6 +212,7 @@ func (r *Replica[R]) beginService(ctx context.Context) (end func()) {
 	r.setService(s)
 	s.calls.Go(func() { r.takeSnapshots(lifetime) })
 	s.calls.Go(func() { r.eraseLog(lifetime) })
+	s.calls.Go(func() { r.cleanUpLoads(lifetime) })
 	if r.serve != nil {
 		s.calls.Go(func() { r.site.Run(func() { r.serve(lifetime) }) })
 	}
@@ -227,7 +271,7 @@ func (r *Replica[R]) propose(ctx context.Context, e envelope, command []byte) (v
 	r.mu.Lock()
 	r.mu.sequence++
 	sequence := r.mu.sequence
-	if err = r.mu.err; err == nil {
+	if err = r.stopReasonLocked(); err == nil {
 		r.mu.waiters[sequence] = w
 	}
 	r.mu.Unlock()
@@ -244,7 +288,7 @@ func (r *Replica[R]) propose(ctx context.Context, e envelope, command []byte) (v
 	if err == nil {
 		err = r.awaitResult(ctx, w, sequence, offset)
 	} else {
-		err = r.appendError(err)
+		err = r.callError(err)
 	}
 
 	if err != nil {
@@ -258,9 +302,9 @@ func (r *Replica[R]) propose(ctx context.Context, e envelope, command []byte) (v
 	return value, false, err
 }
 
-// appendError replaces the error of an append by the reason why the replica has stopped, if it has.
-func (r *Replica[R]) appendError(err error) error {
-	stopped := r.Err()
+// callError replaces the error of a call by the reason why the replica has stopped, if it has.
+func (r *Replica[R]) callError(err error) error {
+	stopped := r.stopReason()
 	if stopped != nil && request.IsUnknown(err) { // the owner has closed the log
 		return raftlog.Unknown(wire.WithoutOutcome(stopped))
 	}
@@ -270,14 +314,14 @@ func (r *Replica[R]) appendError(err error) error {
 // appendControl commits an entry that is no command, and returns the progress at some time after it.
 // That shows the entry's effect even if the replica has skipped it by restoring a snapshot.
 func (r *Replica[R]) appendControl(ctx context.Context, e envelope, value []byte) (progress, error) {
-	if err := r.Err(); err != nil {
+	if err := r.stopReason(); err != nil {
 		return progress{}, err
 	}
 
 	offset, hold, err := r.log.append(ctx, e, value)
 	hold.Release()
 	if err != nil {
-		return progress{}, r.appendError(err)
+		return progress{}, r.callError(err)
 	}
 
 	p, err := r.awaitProgress(ctx, offset+1)
@@ -295,7 +339,7 @@ func (r *Replica[R]) awaitProgress(ctx context.Context, next storage.Offset) (p 
 
 // currentProgress returns the progress once everything that was committed before the call is applied.
 func (r *Replica[R]) currentProgress(ctx context.Context) (progress, error) {
-	end, err := r.End(ctx)
+	end, err := r.EndUnlessStopped(ctx)
 	if err != nil {
 		return progress{}, err
 	}
@@ -330,7 +374,7 @@ func (r *Replica[R]) enter(ctx context.Context, stop <-chan struct{}, next stora
 	for ctx.Err() == nil {
 		r.mu.Lock()
 		s := r.mu.service
-		err := r.mu.err
+		err := r.stopReasonLocked()
 		if s != nil && r.mu.applied >= next {
 			s.calls.Add(1) // under the lock, so that the end of the service waits for this call
 			r.mu.Unlock()
@@ -344,6 +388,7 @@ func (r *Replica[R]) enter(ctx context.Context, stop <-chan struct{}, next stora
 
 		select {
 		case <-changed:
+		case <-r.lifetime.Done():
 		case <-stop:
 			return nil, raftlog.Retry(context.DeadlineExceeded)
 		case <-ctx.Done():
@@ -372,6 +417,15 @@ func (r *Replica[R]) End(ctx context.Context) (storage.Offset, error) {
 	}
 	_, end, err := r.log.bounds(ctx, commands)
 	return end, request.ReadError(err)
+}
+
+// EndUnlessStopped is like End, but Stop interrupts its wait for a quorum. That costs a few allocations.
+func (r *Replica[R]) EndUnlessStopped(ctx context.Context) (end storage.Offset, err error) {
+	err = r.untilStop(ctx, func(ctx context.Context) (err error) {
+		end, err = r.End(ctx)
+		return err
+	})
+	return end, err
 }
 
 // Read calls f once the entries below next are applied, while no method of the machine runs.

@@ -89,7 +89,9 @@ func (r *Replica[R]) supersede(next storage.Offset) {
 }
 
 // Snapshot takes a snapshot now. It also trims the log, unless a backup still needs it.
-func (r *Replica[R]) Snapshot(ctx context.Context) error {
+func (r *Replica[R]) Snapshot(ctx context.Context) error { return r.untilStop(ctx, r.snapshotNow) }
+
+func (r *Replica[R]) snapshotNow(ctx context.Context) error {
 	end, err := r.End(ctx)
 	if err != nil {
 		return err
@@ -158,10 +160,26 @@ func (r *Replica[R]) snapshot(ctx context.Context, t tail, exclusive bool) (behi
 	}
 
 	p := r.progress()
-	if abandoned {
+	switch {
+	case !abandoned:
+	case !r.hostFormat:
 		r.supersede(p.last.next) // so that the trim reaches the abandoned chunks, even if the machine is idle
+	case p.previous == extent{} && p.load == 0:
+		return r.log.trimPointOfChunks(ctx, p), nil
+	default:
+		// The abandoned chunks stay until the next snapshot is due. Taking it now would trim the previous
+		// snapshot, which may be the last one that the host's other builds can read.
 	}
 	return p.previous, nil
+}
+
+// trimPointOfChunks returns where to trim a machine that was not loaded, to remove the chunks before its last
+// snapshot. Only a complete log makes those needless, so the result is otherwise the usual one, p.previous.
+func (l *Log) trimPointOfChunks(ctx context.Context, p progress) extent {
+	if start, _, err := l.bounds(ctx, commands); err != nil || start > 0 {
+		return p.previous
+	}
+	return extent{first: p.last.first}
 }
 
 // commitSnapshot writes a snapshot and applies its marker, or else appends a notice of failure.

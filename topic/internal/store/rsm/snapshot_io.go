@@ -32,14 +32,18 @@ func (l *Log) writeSnapshot(ctx context.Context, p progress, write func(io.Write
 	if err != nil {
 		return 0, err
 	}
+	return l.appendMarker(ctx, m)
+}
 
+// appendMarker commits a snapshot whose chunks are stored, and returns the offset of its entry.
+func (l *Log) appendMarker(ctx context.Context, m marker) (storage.Offset, error) {
 	offset, hold, err := l.append(ctx, envelope{kind: kindMarker}, m.encode())
 	hold.Release()
 	return offset, err
 }
 
 // writeChunks stores the chunks of a snapshot or a load. They have no effect until the marker that it
-// returns, whose id is not 0, is in the log.
+// returns, whose id is not 0, is in the log. After an error, the marker describes the chunks that were sent.
 func (l *Log) writeChunks(ctx context.Context, p progress, write func(io.Writer) error) (marker, error) {
 	producer, err := l.manager.NewProducer(topic.ProducerConfig{Codec: topic.CodecS2})
 	if err != nil {
@@ -49,7 +53,7 @@ func (l *Log) writeChunks(ctx context.Context, p progress, write func(io.Writer)
 
 	w := &snapshotWriter{ctx: ctx, log: l, producer: producer, marker: marker{id: l.env.Rand() | 1, progress: p}}
 	if err := write(w); err != nil && w.err == nil {
-		return marker{}, err
+		return w.marker, err
 	}
 	w.flush()
 	return w.marker, w.err
