@@ -64,7 +64,8 @@ func (g *Guard) compactionSucceeded() {
 // pace returns the result of a read, after a pause if it failed while jobs are failing. The pause cannot be in
 // jobFailed, where Pebble holds the mutex that snapshots and flushes need.
 func (g *Guard) pace(err error) error {
-	if err == nil || err == io.EOF || g.closing.Load() {
+	// Pebble also holds that mutex while it opens and closes.
+	if err == nil || err == io.EOF || !g.opened.Load() || g.closing.Load() {
 		return err
 	}
 
