@@ -21,6 +21,7 @@ import (
 	"github.com/stelelog/stele/internal/node/disposal"
 	"github.com/stelelog/stele/internal/node/electionlog"
 	"github.com/stelelog/stele/internal/node/eventloop"
+	"github.com/stelelog/stele/internal/node/housekeeping"
 	"github.com/stelelog/stele/internal/node/metadir"
 	"github.com/stelelog/stele/internal/node/peers"
 	"github.com/stelelog/stele/internal/permit"
@@ -187,6 +188,7 @@ func (n *Node) openServices(p *parts) {
 	states := statehost.Config{MemoryBytes: n.cfg.MemoryBytes, SegmentBytes: cmp.Or(n.cfg.SegmentBytes, defaultSegment)}
 	if n.store != nil {
 		states.FS = n.store.FS()
+		states.Leftovers = n.store.Internals().Leftovers
 		states.Dir = n.cfg.FS.PathJoin(n.store.Dir(), "state")
 	}
 	p.states = statehost.NewService(p.topics, states)
@@ -275,6 +277,15 @@ func (n *Node) startMemberTasks(p *parts, place membership.Joined, joined bool) 
 	run(func(ctx context.Context) error { return n.leaderless.Watch(ctx, p.meta.Leader) })
 	run(func(ctx context.Context) error { return announce.InitialState(ctx, p.meta, n.cfg.InitialState, n.log) })
 	n.running.Go(func() { n.watchFailure(p) })
+
+	n.running.Go(func() {
+		housekeeping.Run(n.ctx, housekeeping.Config{
+			Leftovers:   n.store.Internals().Leftovers,
+			Replicas:    p.topics.Status,
+			MemoryBytes: n.cfg.MemoryBytes,
+			Problems:    n.problems,
+		})
+	})
 }
 
 // followMembers applies membership changes to the network's address book and to whether producers
@@ -375,6 +386,7 @@ func (n *Node) metastoreConfig(p *parts, place membership.Joined, genesis metast
 		BarrierTimeout:    min(max(5*time.Second, 2*election), time.Minute),
 		AttemptTimeout:    min(max(2*time.Second, 2*election), 10*time.Minute),
 		Logger:            n.log.Named("metastore"),
+		Leftovers:         n.store.Internals().Leftovers,
 		Newest:            metastore.NewestOf(n.cfg.MaxVersion),
 		Behind:            n.outdatedMembers,
 		StateHashInterval: n.cfg.MetadataCheckInterval,

@@ -11,6 +11,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/leftover"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -48,6 +49,8 @@ type Config struct {
 	Rand io.Reader
 	// Logger receives the store's log. The default discards it.
 	Logger *zap.Logger
+	// Leftovers is reserved for this module, which retries failed removals of files there. It may be nil.
+	Leftovers *leftover.Set
 	// Newest is the newest command type that this node applies. A lower value makes the node
 	// act like an older release. The default is NewestCommand.
 	Newest CommandType

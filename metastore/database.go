@@ -12,6 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/leftover"
 	"github.com/stelelog/stele/internal/pebbledb"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -48,7 +49,7 @@ const (
 	prefixLocal = 'L'
 )
 
-func newDatabase(fs vfs.FS, log *zap.Logger) *database {
+func newDatabase(fs vfs.FS, log *zap.Logger, leftovers *leftover.Set) *database {
 	g := pebbledb.NewGuard(pebbledb.Config{
 		Name:      "metastore",
 		What:      "metadata database",
@@ -56,6 +57,7 @@ func newDatabase(fs vfs.FS, log *zap.Logger) *database {
 		Logger:    log,
 		ErrClosed: ErrClosed,
 		Corrupt:   corruptionError,
+		Leftovers: leftovers,
 	})
 	return &database{engine: &engine{guard: g}, failed: g.Failed()}
 }
@@ -68,8 +70,8 @@ func (e *engine) open(dir string, opts *pebble.Options) (err error) {
 
 // openDatabase opens or creates the database in dir. It closes it again if ctx has ended
 // meanwhile.
-func openDatabase(ctx context.Context, fs vfs.FS, dir string, log *zap.Logger) (*database, error) {
-	d := newDatabase(fs, log)
+func openDatabase(ctx context.Context, fs vfs.FS, dir string, log *zap.Logger, leftovers *leftover.Set) (*database, error) {
+	d := newDatabase(fs, log, leftovers)
 	cache := pebble.NewCache(4 << 20)
 	defer cache.Unref()
 	opts := &pebble.Options{

@@ -120,7 +120,7 @@ func (m *machine) requireCatalog(t *testing.T) {
 // reopened opens a machine as Open does when the log started with the given reset.
 func reopened(t *testing.T, fs storage.FS, g Genesis, reset uint64) (*machine, error) {
 	t.Helper()
-	db, err := openDatabase(t.Context(), fs, "db", zap.NewNop())
+	db, err := openDatabase(t.Context(), fs, "db", zap.NewNop(), nil)
 	require.NoError(t, err)
 	require.NoError(t, db.finishInstall(reset, NewestCommand))
 	require.NoError(t, db.removeStale())
@@ -131,7 +131,7 @@ func reopened(t *testing.T, fs storage.FS, g Genesis, reset uint64) (*machine, e
 
 // openTestMachine opens a machine on fs and applies the genesis.
 func openTestMachine(fs storage.FS, g Genesis) (*machine, error) {
-	db, err := openDatabase(context.Background(), fs, "db", zap.NewNop())
+	db, err := openDatabase(context.Background(), fs, "db", zap.NewNop(), nil)
 	if err != nil {
 		return nil, err
 	}

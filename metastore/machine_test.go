@@ -292,7 +292,7 @@ func TestAStateOfANewerBuildIsRefusedUntouched(t *testing.T) {
 		require.ErrorAs(t, err, &newer)
 		require.Equal(t, what, newer.What)
 		require.ErrorIs(t, err, raftlog.ErrRefused)
-		db, err := openDatabase(t.Context(), fs, "db", zap.NewNop())
+		db, err := openDatabase(t.Context(), fs, "db", zap.NewNop(), nil)
 		require.NoError(t, err)
 		require.NoError(t, db.run(func() error {
 			after, err := stateHash(db.newest())

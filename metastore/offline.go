@@ -52,7 +52,7 @@ func ReadOffline(config OfflineConfig) (*Offline, error) {
 		return offlineOver(config, emptyView{}, err)
 	}
 
-	d := newDatabase(config.FS, zap.NewNop())
+	d := newDatabase(config.FS, zap.NewNop(), nil)
 	o, err := query(d, func() (_ *Offline, err error) {
 		if err := engineOf(d).open(config.Dir, &pebble.Options{ReadOnly: true, MaxOpenFiles: 64}); err != nil {
 			return nil, err

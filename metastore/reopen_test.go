@@ -34,7 +34,7 @@ func readKey(d *database) ([]byte, error) {
 }
 
 func TestPebbleFormatIsPinned(t *testing.T) {
-	d, err := openDatabase(t.Context(), simfs.New(1), "db", zap.NewNop())
+	d, err := openDatabase(t.Context(), simfs.New(1), "db", zap.NewNop(), nil)
 	require.NoError(t, err)
 	require.EqualValues(t, 24, engineOf(d).FormatMajorVersion(), "the format of the first release")
 	require.NoError(t, d.close())
@@ -46,7 +46,7 @@ func TestPebbleOutlastsShortages(t *testing.T) {
 	require.NoError(t, err)
 	defer store.Close()
 	store.RetryShortages(t.Context().Done())
-	d, err := openDatabase(t.Context(), store.FS(), "node/db", zap.NewNop())
+	d, err := openDatabase(t.Context(), store.FS(), "node/db", zap.NewNop(), nil)
 	require.NoError(t, err)
 	errs := map[simfs.OpKind]error{simfs.OpOpen: syscall.EMFILE, simfs.OpCreate: syscall.EMFILE, simfs.OpWrite: syscall.ENOSPC}
 	var attempts atomic.Int64
@@ -73,7 +73,7 @@ func TestReopenAfterPebbleFailure(t *testing.T) {
 	for _, kind := range []simfs.OpKind{simfs.OpWrite, simfs.OpSync, simfs.OpCreate} {
 		disk := simfs.New(1)
 		fs, openFiles := trackOpenFiles(disk)
-		d, err := openDatabase(t.Context(), fs, "db", zap.NewNop())
+		d, err := openDatabase(t.Context(), fs, "db", zap.NewNop(), nil)
 		require.NoError(t, err)
 		require.NoError(t, flushKey(d))
 		disk.SetHook(func(op simfs.Op) error {
@@ -86,7 +86,7 @@ func TestReopenAfterPebbleFailure(t *testing.T) {
 		require.ErrorIs(t, d.close(), syscall.EIO)
 		disk.SetHook(nil)
 
-		d, err = openDatabase(t.Context(), disk, "db", zap.NewNop())
+		d, err = openDatabase(t.Context(), disk, "db", zap.NewNop(), nil)
 		require.NoError(t, err)
 		require.Empty(t, openFiles())
 		value, err := readKey(d)
@@ -132,7 +132,7 @@ func TestCorruptTableError(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
 			core, logs := observer.New(zap.DebugLevel)
-			d, err := openDatabase(t.Context(), vfs.Default, dir, zap.NewNop())
+			d, err := openDatabase(t.Context(), vfs.Default, dir, zap.NewNop(), nil)
 			require.NoError(t, err)
 			require.NoError(t, flushKey(d))
 			require.NoError(t, d.close())
@@ -141,7 +141,7 @@ func TestCorruptTableError(t *testing.T) {
 			require.NoError(t, corrupt(tables[0]))
 
 			for range 2 { // the first attempt must not leave the directory locked
-				if d, err = openDatabase(t.Context(), vfs.Default, dir, zap.New(core)); err == nil {
+				if d, err = openDatabase(t.Context(), vfs.Default, dir, zap.New(core), nil); err == nil {
 					_, err = readKey(d)
 					_ = d.close()
 				}

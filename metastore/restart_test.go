@@ -145,7 +145,7 @@ func (r *restart) disk(log, state string, snapshot int) *simfs.FS {
 	if state == "missing" && snapshot == 0 {
 		return fs
 	}
-	db, err := openDatabase(t.Context(), fs, "data/meta/db", zap.NewNop())
+	db, err := openDatabase(t.Context(), fs, "data/meta/db", zap.NewNop(), nil)
 	require.NoError(t, err)
 	require.NoError(t, db.run(func() error {
 		if snapshot == 0 {
@@ -166,7 +166,7 @@ func (r *restart) disk(log, state string, snapshot int) *simfs.FS {
 // newerType marks a state as written by a newer build: the current state if which is 0, the
 // staged one if 1.
 func (r *restart) newerType(fs *simfs.FS, which uint32) {
-	db, err := openDatabase(r.t.Context(), fs, "data/meta/db", zap.NewNop())
+	db, err := openDatabase(r.t.Context(), fs, "data/meta/db", zap.NewNop(), nil)
 	require.NoError(r.t, err)
 	require.NoError(r.t, db.run(func() error {
 		return engineOf(db).commit(pebble.NoSync, func(b *pebble.Batch) error {
@@ -178,7 +178,7 @@ func (r *restart) newerType(fs *simfs.FS, which uint32) {
 
 // stage copies the state from another disk into db as a staged snapshot, marked with reset.
 func (r *restart) stage(db *database, from *simfs.FS, reset uint64) error {
-	other, err := openDatabase(r.t.Context(), from.Image(simfs.Kill), "data/meta/db", zap.NewNop())
+	other, err := openDatabase(r.t.Context(), from.Image(simfs.Kill), "data/meta/db", zap.NewNop(), nil)
 	require.NoError(r.t, err)
 	generation := db.generation() + 1
 	require.NoError(r.t, engineOf(db).commit(pebble.NoSync, func(b *pebble.Batch) error {
@@ -191,7 +191,7 @@ func (r *restart) stage(db *database, from *simfs.FS, reset uint64) error {
 // content returns all keys and values of a database.
 func (r *restart) content(fs *simfs.FS) map[string]string {
 	all := map[string]string{}
-	db, err := openDatabase(r.t.Context(), fs, "data/meta/db", zap.NewNop())
+	db, err := openDatabase(r.t.Context(), fs, "data/meta/db", zap.NewNop(), nil)
 	require.NoError(r.t, err)
 	require.NoError(r.t, db.run(func() error {
 		it, err := engineOf(db).NewIter(nil)

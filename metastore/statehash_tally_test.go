@@ -398,7 +398,7 @@ func TestHashesAreLostOnRestart(t *testing.T) {
 	}
 	require.NoError(t, c.nodes[3].store.Close())
 	delete(c.nodes, 3)
-	db, err := openDatabase(t.Context(), fs, "db", zap.NewNop())
+	db, err := openDatabase(t.Context(), fs, "db", zap.NewNop(), nil)
 	require.NoError(t, err)
 	var e *StateDivergedError
 	require.ErrorAs(t, db.checkNotDiverged(), &e)

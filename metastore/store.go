@@ -76,7 +76,7 @@ func open(ctx context.Context, config Config, openGroup openGroup) (*Store, erro
 		return nil, err
 	}
 
-	db, err := openDatabase(ctx, config.FS, config.Dir, config.Logger)
+	db, err := openDatabase(ctx, config.FS, config.Dir, config.Logger, config.Leftovers)
 	if err != nil {
 		return nil, err
 	}

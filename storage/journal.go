@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/directio"
 	"github.com/stelelog/stele/internal/fsync"
+	"github.com/stelelog/stele/internal/leftover"
 	"github.com/stelelog/stele/internal/shortage"
 )
 
@@ -47,6 +48,8 @@ type journal struct {
 	key    uint64
 	rand   func() uint64
 	logger *zap.Logger
+
+	leftovers *leftover.Set
 
 	// writing is held during a journal write or a switch to another file.
 	writing struct {

@@ -6,8 +6,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-
-	"go.uber.org/zap"
 )
 
 // journalFile is a file of the journal.
@@ -68,13 +66,16 @@ func (j *journal) freeLocked() []*journalFile {
 }
 
 // dropFiles removes the free files that are too many or too large to keep. It does not sync,
-// and only logs errors: a file that survives is still free.
+// because a file that survives is still free.
 func (j *journal) dropFiles() {
 	for _, f := range j.surplus() {
-		if err := j.fs.Remove(j.path(journalName(f.number))); err != nil && !isMissing(err) {
-			j.logger.Warn("cannot remove an obsolete journal file",
-				zap.String("file", journalName(f.number)), zap.Error(err))
-		}
+		path := j.path(journalName(f.number))
+		j.leftovers.Note(path, j.fs.Remove(path), func() error {
+			if j.failure() != nil {
+				return nil // the next open may reuse the file
+			}
+			return j.fs.Remove(path)
+		})
 	}
 }
 

@@ -152,7 +152,7 @@ func (s *logSet) openLog(st ReplicaState, damaged bool, j *journal) (*Log, error
 	}
 
 	s.unstage(st.Replica, dir) // in case the staged log was just opened
-	s.unlinkOthers(st, names)
+	l.unlinkOthers(st, names)
 	return l, nil
 }
 

@@ -164,8 +164,10 @@ type rowFiles struct {
 
 // checkpointed is called with the rows of a newly durable copy of the checkpoint table. It
 // deletes the snapshots and trimmed segments that neither these rows nor the previous ones need.
-// Errors are ignored: a leftover is deleted after the next open or with the next snapshot.
+// It also retries the removals that have failed.
 func (s *logSet) checkpointed(rows []ReplicaState) {
+	s.leftovers.Retry()
+
 	now := map[ReplicaID]rowFiles{}
 	for i := range rows {
 		if p := &rows[i].Log; p.AuxIndex != 0 || p.StartIndex > 1 {
@@ -207,7 +209,9 @@ func (l *Log) removeAux(keep Index) {
 	}
 	for _, name := range names {
 		if i, ok := parseAuxName(name); ok && i < keep {
-			_ = l.logs.fs.Remove(l.logs.fs.PathJoin(l.dir, name))
+			path := l.logs.fs.PathJoin(l.dir, name)
+			remove := func() error { return l.logs.fs.Remove(path) }
+			l.noteRemoval(path, remove(), remove)
 		}
 	}
 }

@@ -205,12 +205,39 @@ func (l *Log) dropTrimmed(start Index) {
 	l.mu.trimmed = slices.Clone(l.mu.trimmed[n:])
 	l.mu.Unlock()
 
-	if n > 0 && l.verifyMarker() != nil {
+	if n == 0 {
 		return
 	}
+
+	unverified := l.verifyMarker()
 	for _, s := range drop {
 		l.logs.files.retire(s)
-		_ = l.logs.fs.Remove(s.path)
-		_ = l.logs.fs.Remove(s.indexPath())
+		err := unverified
+		if err == nil {
+			err = s.removeFiles()
+		}
+		l.noteRemoval(s.path, err, s.removeFiles)
 	}
+}
+
+// removeFiles removes a trimmed segment. Its index goes first, because the next open looks only for segments.
+func (s *segment) removeFiles() error {
+	fs := s.log.logs.fs
+	if err := fs.Remove(s.indexPath()); err != nil && !isMissing(err) {
+		return err
+	}
+	return fs.Remove(s.path)
+}
+
+// noteRemoval takes the result of removing an obsolete file, and has remove repeated if that failed.
+func (l *Log) noteRemoval(path string, err error, remove func() error) {
+	l.logs.leftovers.Note(path, err, func() error {
+		if l.abandoned.Load() || l.foreign.Load() != nil {
+			return nil // the path may belong to another log by now
+		}
+		if err := l.verifyMarker(); err != nil {
+			return err
+		}
+		return remove()
+	})
 }

@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 
 	"github.com/stelelog/stele/internal/fsync"
+	"github.com/stelelog/stele/internal/leftover"
 	"github.com/stelelog/stele/internal/shortage"
 )
 
@@ -24,6 +25,7 @@ type logSet struct {
 	segmentSize int64
 	files       *handles
 	retrier     *shortage.Retrier
+	leftovers   leftover.Set
 	buffers     sync.Pool // of *[]byte
 
 	pool        bufferPool
@@ -129,9 +131,9 @@ const resetSuffix = ".reset"
 func resetName(reset uint64) string { return fmt.Sprintf("%020d%s", reset, resetSuffix) }
 
 // unlinkOthers removes the logs in a replica's directory other than the one in st, which must
-// be durable. names lists that log's directory. Errors are ignored, and the next open removes
-// any leftovers.
-func (s *logSet) unlinkOthers(st ReplicaState, names []string) {
+// be durable. names lists that log's directory. Failed removals are retried.
+func (l *Log) unlinkOthers(st ReplicaState, names []string) {
+	s := l.logs
 	dir, err := s.path(st.Dir)
 	if err == nil && st.Log.Reset != 0 {
 		names, err = s.fs.List(dir)
@@ -143,7 +145,12 @@ func (s *logSet) unlinkOthers(st ReplicaState, names []string) {
 	for _, name := range names {
 		path := s.fs.PathJoin(dir, name)
 		if isOtherLog(name, st.Log.Reset) && !s.isStaged(st.Replica, path) && !awaitsCopy(st, name) {
-			_ = s.fs.RemoveAll(path)
+			remove := func() error { return s.fs.RemoveAll(path) }
+
+			// A new copy may reuse the name of a resumable one, which is therefore left to the next open.
+			if err := remove(); name != resetName(resumableReset(st)) {
+				l.noteRemoval(path, err, remove)
+			}
 		}
 	}
 }

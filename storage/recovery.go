@@ -9,6 +9,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/fsync"
+	"github.com/stelelog/stele/internal/leftover"
 )
 
 // # Crash recovery
@@ -126,7 +127,7 @@ import (
 
 // openJournal recovers or creates the journal of a data directory. The returned states are
 // durable, so raft may act on them. joined is true if the node has ever joined a cluster.
-func openJournal(cfg Config, g *growth, joined bool) (*journal, []ReplicaState, error) {
+func openJournal(cfg Config, g *growth, leftovers *leftover.Set, joined bool) (*journal, []ReplicaState, error) {
 	j := &journal{
 		fs:     cfg.FS,
 		root:   cfg.Dir,
@@ -137,6 +138,8 @@ func openJournal(cfg Config, g *growth, joined bool) (*journal, []ReplicaState, 
 		rand:   cfg.Rand,
 		logger: cfg.Logger,
 		direct: cfg.direct,
+
+		leftovers: leftovers,
 	}
 	j.mu.referenced = map[ReplicaID]Index{}
 	if err := j.ensure(cfg.Dir, joined); err != nil {

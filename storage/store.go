@@ -209,7 +209,7 @@ func Open(cfg Config) (*Store, error) {
 
 	// Once the node has joined, a missing journal is corruption, and is not created anew.
 	joined := id.Node != 0 || !id.ClusterID.IsZero() || id.Genesis != nil
-	j, replicas, err := openJournal(cfg, spare.growth, joined)
+	j, replicas, err := openJournal(cfg, spare.growth, &logs.leftovers, joined)
 	if err != nil {
 		reclaim.close()
 		return nil, errors.Join(err, h.close())
@@ -220,7 +220,7 @@ func Open(cfg Config) (*Store, error) {
 		fs:      logs.fs,
 		reserve: spare,
 		reclaim: reclaim,
-		disk:    filewatch.Disk{Watch: watch, FS: watchedFS{reclaim, watch}},
+		disk:    filewatch.Disk{Watch: watch, FS: watchedFS{reclaim, watch}, Leftovers: &logs.leftovers},
 		journal: j,
 		logs:    logs,
 	}

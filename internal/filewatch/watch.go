@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/stelelog/stele/internal/leftover"
 )
 
 // slowDiskRate is the throughput, in bytes per second, down to which a disk counts as advancing.
@@ -39,6 +41,8 @@ type Disk struct {
 	*Watch
 	// FS neither waits for space nor draws on the reserve, so it suits files that a node can do without.
 	FS vfs.FS
+	// Leftovers holds the obsolete files in the directory whose removal has failed.
+	Leftovers *leftover.Set
 }
 
 // A Slot identifies an operation until it ends.

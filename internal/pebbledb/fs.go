@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"regexp"
 	"sync"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -68,6 +69,26 @@ func (fs failStopFS) Link(from, to string) error {
 
 func (fs failStopFS) Rename(from, to string) error {
 	return fs.pass("rename", from, fs.FS.Rename(from, to))
+}
+
+// numberedFile matches the files whose names an open database never uses again.
+var numberedFile = regexp.MustCompile(`^(\d+\.(sst|log|blob)|MANIFEST-\d+)$`)
+
+// Remove has a failed removal retried for as long as the database is open.
+func (fs failStopFS) Remove(name string) error {
+	err := fs.FS.Remove(name)
+	if !numberedFile.MatchString(fs.PathBase(name)) {
+		return err
+	}
+
+	fs.g.cfg.Leftovers.Note(name, err, func() error {
+		err := fs.g.Run(func() error { return fs.FS.Remove(name) })
+		if errors.Is(err, fs.g.cfg.ErrClosed) || fs.g.Err() != nil {
+			return nil // the next open removes the file
+		}
+		return err
+	})
+	return err
 }
 
 // GetDiskUsage returns the one error that Pebble does not report as a failed job. It can work without the figure.

@@ -21,6 +21,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/leftover"
 	"github.com/stelelog/stele/internal/notify"
 )
 
@@ -28,7 +29,7 @@ import (
 // following FormatNewest would let a dependency update in the host program prevent a rollback.
 const format = pebble.FormatValueSeparation
 
-// Config configures a Guard. All fields are required.
+// Config configures a Guard. All fields but Leftovers are required.
 type Config struct {
 	Name   string // prefix of errors
 	What   string // the database, in logs
@@ -38,6 +39,8 @@ type Config struct {
 	ErrClosed error
 	// Corrupt returns the error for a corrupt file or directory.
 	Corrupt func(path string, cause error) error
+	// Leftovers retries the removals that fail, which Pebble tries only once.
+	Leftovers *leftover.Set
 }
 
 // A Guard runs the calls into one database. It is safe for concurrent use.

@@ -272,6 +272,7 @@ var (
 		After: time.Minute,
 		Title: "Message IDs take too much memory on node {node}",
 		Advice: "Shorten the deduplication window of the topic that the detail names, with `stele configure`. " +
+			"Each partition frees the memory at its next `ProduceOnce`. " +
 			"Or give the node more memory and raise `MemoryBytes`. More partitions do not help.",
 	}
 	DeliveryFailing = &Kind{

@@ -5,6 +5,7 @@
 package statehost
 
 import (
+	"github.com/stelelog/stele/internal/leftover"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
@@ -27,6 +28,8 @@ type Config struct {
 	// SegmentBytes is the size of the cluster's log segments. A store's log grows by an eighth
 	// of that between snapshots, but by 1 KiB to 8 MiB, or by the size of its last snapshot.
 	SegmentBytes int64
+	// Leftovers is reserved for this module, which retries failed removals of files there. It may be nil.
+	Leftovers *leftover.Set
 }
 
 // A Service runs the stores of a node. It is safe for concurrent use, and ends with its
@@ -36,6 +39,7 @@ type Service struct{ stores *stores.Service }
 // NewService starts the service of a manager.
 func NewService(m *topic.Manager, cfg Config) *Service {
 	memory := pebblestore.NewMemory(cfg.MemoryBytes)
+	memory.Leftovers = cfg.Leftovers
 	kinds := []stores.Kind{kvstate.Kind(memory), leasestate.Kind(), schedulestate.Kind(memory), postponed.Kind(memory)}
 	if host := m.Internals(); cfg.FS != nil && host.Env().ErasureStep > 0 {
 		host.Go(func() { memory.Erase(host.Env(), cfg.FS, cfg.Dir) })

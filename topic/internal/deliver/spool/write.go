@@ -22,6 +22,8 @@ import (
 )
 
 const (
+	// cleanRetry is how long an idle spool waits after it has failed to remove a segment.
+	cleanRetry = 10 * time.Second
 	// progressDelay is how long delivery progress waits for an append whose sync they can share.
 	progressDelay = time.Second
 	// fillShare is the fraction of a segment that is filled with zeros at a time, so
@@ -43,6 +45,19 @@ type writer struct {
 func (s *Spool) Run(ctx context.Context) {
 	late := s.cfg.Problems.Track(problem.ErasureLate)
 	defer late.End()
+
+	unremoved := s.cfg.Problems.Track(problem.RemovalFailing)
+	defer unremoved.End()
+	var retry <-chan time.Time // nil unless the last cleaning failed
+	clean := func() {
+		if err := s.clean(); err != nil {
+			unremoved.Fail(problem.Subject{}, err)
+			retry = s.cfg.Clock.NewTimer(cleanRetry).C()
+		} else {
+			unremoved.End()
+			retry = nil
+		}
+	}
 
 	erase := make(chan struct{}, 1)
 	if s.cfg.ErasureStep > 0 {
@@ -70,13 +85,15 @@ func (s *Spool) Run(ctx context.Context) {
 			select {
 			case <-erase:
 				s.erase(late)
+			case <-retry:
+				clean()
 			case <-appended:
 			case <-settled:
 			case <-ctx.Done():
 			}
 		} else if writes || clock.Sleep(ctx, s.cfg.Clock, progressDelay, appended) == nil {
 			s.flush()
-			s.clean()
+			clean()
 		}
 	}
 
@@ -212,20 +229,20 @@ func syncDir(fs storage.FS, path string) error {
 
 // clean removes segments. Under load it removes one per frame, which keeps up because a
 // frame starts at most one. After a failure the next call tries again.
-func (s *Spool) clean() {
+func (s *Spool) clean() error {
 	for seg := s.victim(); seg != nil; seg = s.victim() {
 		if err := s.remove(seg); err != nil {
-			s.cfg.Logger.Debug("cannot remove an ingress file", zap.String("file", seg.path), zap.Error(err))
-			return
+			return fmt.Errorf("ingress file %s: %w", seg.path, err)
 		}
 
 		s.mu.Lock()
 		busy := len(s.mu.pending) > 0
 		s.mu.Unlock()
 		if busy {
-			return
+			break
 		}
 	}
+	return nil
 }
 
 // remove removes a segment other than the last, after moving its undelivered items.

@@ -55,7 +55,7 @@ type engine struct {
 
 // openEngine opens or creates a database. A memtable starts at 256 KiB and grows only when it
 // fills up; a busy database has two or three.
-func openEngine(fs storage.FS, dir string, logger *zap.Logger, cache *pebble.Cache, memtable int64) (*engine, error) {
+func (m *Memory) openEngine(fs storage.FS, dir string, logger *zap.Logger, memtable int64) (*engine, error) {
 	e := &engine{
 		fs:  fs,
 		dir: dir,
@@ -64,6 +64,7 @@ func openEngine(fs storage.FS, dir string, logger *zap.Logger, cache *pebble.Cac
 			What:      "the database of the stores",
 			FS:        tableFS{fs},
 			ErrClosed: errClosed,
+			Leftovers: m.Leftovers,
 			Logger:    logger.With(zap.String("dir", dir)),
 			Corrupt:   func(path string, cause error) error { return Damaged("%s: %s", path, cause.Error()) },
 		}),
@@ -71,7 +72,7 @@ func openEngine(fs storage.FS, dir string, logger *zap.Logger, cache *pebble.Cac
 	e.lifetime, e.end = context.WithCancel(context.Background())
 
 	opts := &pebble.Options{
-		Cache:         cache,
+		Cache:         m.cache,
 		MemTableSize:  uint64(memtable),
 		DisableWAL:    true,
 		MaxOpenFiles:  128,

@@ -10,6 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/leftover"
 	"github.com/stelelog/stele/internal/pebbledb"
 	"github.com/stelelog/stele/internal/shortage"
 	"github.com/stelelog/stele/storage"
@@ -26,6 +27,9 @@ const minMemtable = 256 << 10
 // if the store is idle. Closing idle ones would cost a dozen syncs for each call that finds its
 // store closed.
 type Memory struct {
+	// Leftovers retries the failed removals of tables. It may be nil, and must be set before the first use.
+	Leftovers *leftover.Set
+
 	budget int64
 	stores atomic.Int64 // that are open
 
@@ -65,7 +69,7 @@ func (m *Memory) openLocked(fs storage.FS, dir string, logger *zap.Logger, memta
 		m.presence = &presenceTable{cache: m.cache, bytes: int(m.budget / 32)}
 	}
 
-	e, err := openEngine(fs, dir, logger, m.cache, memtable)
+	e, err := m.openEngine(fs, dir, logger, memtable)
 	if err != nil {
 		m.noteClosedLocked()
 		return nil, err

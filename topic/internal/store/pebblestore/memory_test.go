@@ -244,7 +244,7 @@ func TestFailedOpenLeavesNothingBehind(t *testing.T) {
 
 // writeOwnDatabase stores keys as earlier releases did.
 func writeOwnDatabase(t *testing.T, fs *simfs.FS, dir string, keys int) map[string]string {
-	e, err := openEngine(fs, dir, zap.NewNop(), nil, 1<<20)
+	e, err := new(Memory).openEngine(fs, dir, zap.NewNop(), 1<<20)
 	require.NoError(t, err)
 	content := map[string]string{string(positionKey): "7"}
 	for i := range keys {

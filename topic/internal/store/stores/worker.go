@@ -13,6 +13,7 @@ import (
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/store/rsm"
@@ -98,11 +99,27 @@ func (w *worker) run() {
 		_ = clock.Sleep(w.lifetime, s.env.Clock, pause, nil) // the loop checks w.lifetime
 	}
 
+	w.removeCopy()
+}
+
+// removalRetry is the interval between attempts to remove a copy that has left this node.
+const removalRetry = time.Second
+
+// removeCopy removes the local copy. It tries until that succeeds, or the store has returned to this node.
+func (w *worker) removeCopy() {
+	s := w.service
+	failing := s.env.Problems.Track(problem.RemovalFailing)
+	defer failing.End()
+
 	// A node that is closing keeps the copy for its next start.
-	if s.env.Life.Err() == nil {
-		if err := s.removeDir(w.dir); err != nil {
-			logger.Warn("cannot remove the copy of a store that has left this node", zap.Error(err))
+	for s.env.Life.Err() == nil {
+		err := s.removeDir(w.dir)
+		if err == nil || w.Handle.worker.Load() != w { // the next worker waits for this one
+			return
 		}
+
+		failing.Fail(problem.Subject{}, err)
+		_ = clock.Sleep(s.env.Life, s.env.Clock, removalRetry, nil) // the loop checks the context
 	}
 }
 
