@@ -20,11 +20,13 @@ const (
 	// compactedDepth is the depth from which level 0 is compacted. That rewrites the next level, which is
 	// far larger than a memtable, so more depth means fewer writes. But a lookup asks a filter in each table.
 	compactedDepth = 12
-	// congestedDepth is the depth from which writers wait.
-	congestedDepth = 2 * compactedDepth
+	// pacedDepth is the depth from which writers are slowed; see pacer.
+	pacedDepth = 2 * compactedDepth
+	// congestedDepth is the depth from which writers wait for a compaction to end.
+	congestedDepth = 3 * compactedDepth
 	// stoppedDepth is the depth from which commits wait, which holds up linearizable reads too. It leaves
 	// room for the commands that are already in the log.
-	stoppedDepth = 2 * congestedDepth
+	stoppedDepth = 5 * compactedDepth
 )
 
 const (
@@ -47,11 +49,17 @@ func (e *engine) congested() (bool, error) {
 		m := e.pebble.Metrics()
 		e.compactChainIfDue(m)
 
-		// One memtable takes the writes, and one may be being flushed.
-		if m.MemTable.Count > 2 && m.Flush.NumInProgress > 0 {
-			return true, nil
+		depth, err := e.compactingDepth(pacedDepth, m)
+		if err != nil {
+			return false, err
 		}
-		return e.compactingAt(congestedDepth, m)
+
+		e.pacing.Lock()
+		defer e.pacing.Unlock()
+		ahead := e.pacing.mustWait(depth, progress{committed: e.committed.Load(), compacted: compactedBytes(m)})
+
+		// One memtable takes the writes, and one may be being flushed.
+		return ahead || (m.MemTable.Count > 2 && m.Flush.NumInProgress > 0), nil
 	})
 }
 
@@ -59,12 +67,13 @@ func (e *engine) congested() (bool, error) {
 // failure, so each attempt to open the stores again would leave another database in memory.
 // It must be called through e.guard.
 func (e *engine) awaitRoom(size int) error {
+	e.committed.Add(int64(size))
 	if e.unchecked.Add(int64(size)) < minMemtable {
 		return nil // Metrics is too slow for every commit
 	}
 
 	for e.guard.Err() == nil {
-		if behind, err := e.compactingAt(stoppedDepth, e.pebble.Metrics()); !behind {
+		if depth, err := e.compactingDepth(stoppedDepth, e.pebble.Metrics()); depth < stoppedDepth {
 			e.unchecked.Store(0)
 			return err
 		}
@@ -75,21 +84,21 @@ func (e *engine) awaitRoom(size int) error {
 	return e.guard.Err()
 }
 
-// compactingAt reports whether level 0 has at least a depth, and a compaction is running or about to
-// begin. It must be called through e.guard.
-func (e *engine) compactingAt(depth int, m *pebble.Metrics) (bool, error) {
-	if int(m.Levels[0].Sublevels) < depth {
-		return false, nil // the depth is no greater, and costs more to find
+// compactingDepth returns the depth of level 0 if a compaction is running or about to begin, and otherwise 0.
+// It may also return 0 for a depth below least. It must be called through e.guard.
+func (e *engine) compactingDepth(least int, m *pebble.Metrics) (int, error) {
+	if int(m.Levels[0].Sublevels) < least {
+		return 0, nil // the depth is no greater, and costs more to find
 	}
 	if m.Compact.NumInProgress == 0 && m.Levels[0].Score == 0 {
-		return false, nil // nothing would end a wait
+		return 0, nil // nothing would end a wait
 	}
 
 	levels, err := e.pebble.SSTables()
 	if err != nil {
-		return false, err
+		return 0, err
 	}
-	return depthOf(levels[0]) >= depth, nil
+	return depthOf(levels[0]), nil
 }
 
 // reportCongestion lists a problem while the database is congested most of the time. It returns when the

@@ -100,7 +100,7 @@ func TestOnlyLastingCongestionIsAProblem(t *testing.T) {
 		congest := func(d time.Duration) {
 			delayCompactions(fs, d)
 			for depth := 1; !db.deepen(); depth++ {
-				require.Less(t, depth, congestedDepth)
+				require.Less(t, depth, pacedDepth)
 			}
 		}
 

@@ -49,6 +49,12 @@ type engine struct {
 
 	compactingChain atomic.Bool
 
+	committed atomic.Int64 // bytes since it was opened
+	pacing    struct {
+		sync.Mutex
+		pacer
+	}
+
 	lifetime context.Context // ends at close
 	end      context.CancelFunc
 }
