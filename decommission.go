@@ -62,7 +62,7 @@ const (
 	BlockDead      BlockCode = membership.BlockDead      // the node is dead and cannot confirm its writes: restart it, or force it
 	BlockQuorum    BlockCode = membership.BlockQuorum    // too few of the remaining voters are alive: restart them
 	BlockBusy      BlockCode = membership.BlockBusy      // another change is in progress: wait for it
-	BlockReplicas  BlockCode = membership.BlockReplicas  // no other node can take some replicas: add one
+	BlockReplicas  BlockCode = membership.BlockReplicas  // no other node can take some replicas: add one, or disk space
 	BlockMajority  BlockCode = membership.BlockMajority  // some partitions have no live majority: restart their nodes, or recover
 )
 
@@ -132,13 +132,25 @@ type DecommissionPlan struct {
 // before the call. It is optimistic about state that only the leader has, such as whether a
 // learner has caught up.
 //
+// It also asks the members for their disk space, which takes up to two seconds, and lists a lack of
+// room as BlockReplicas. That is an estimate, so Decommission starts regardless and waits for room.
+//
 // The error is a *NoMemberError, or has the outcome Retry if the metadata has no leader.
 func (n *Node) PlanDecommission(ctx context.Context, name string, opts DecommissionOptions) (DecommissionPlan, error) {
 	p, m, err := n.findMember(ctx, "Node.PlanDecommission", name)
 	if err != nil {
 		return DecommissionPlan{}, err
 	}
-	return p.planDecommission(m, opts.Force || m.Liveness.Departure.Forced(), true)
+
+	plan, err := p.planDecommission(m, opts.Force || m.Liveness.Departure.Forced(), true)
+	if err != nil || len(plan.Moves) == 0 {
+		return plan, err
+	}
+
+	if space := p.topics.Internals().LackOfRoom(m.Node); space != "" {
+		plan.Blocked = append(plan.Blocked, departure.NoRoom(space))
+	}
+	return plan, nil
 }
 
 // planDecommission combines the plan for the metadata group with the moves of m's replicas.
@@ -243,6 +255,9 @@ func (p *parts) progress(m metastore.Member) (at Progress, err error) {
 
 	plan, err := p.planDecommission(m, m.Liveness.Departure.Forced(), false)
 	at.Blocked = plan.Blocked
+	if b, ok := p.drains.LackOfRoom(p.meta, m.Node); ok {
+		at.Blocked = append(at.Blocked, b)
+	}
 	return at, err
 }
 

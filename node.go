@@ -52,6 +52,7 @@ type Node struct {
 	events  *eventloop.Loop
 	guard   *hostcall.Guard
 	inSync  func() *insync.Check // starts the check at the first call
+	passed  atomic.Bool          // it has been in sync; if it is disposable, also before a restart
 	turn    insync.Turn
 	orderly atomic.Bool // Close was called
 

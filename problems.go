@@ -202,7 +202,8 @@ func (n *Node) findProblems(logBytes int64) (all []problem.Problem) {
 		}
 
 		for _, at := range p.decommissions() {
-			if at.Step == StepBacklog || slices.ContainsFunc(at.Blocked, func(b Block) bool { return b.Code != BlockBusy }) {
+			// Only copies may take long, and those that stand still are listed as stuck moves.
+			if at.Step != StepMove || slices.ContainsFunc(at.Blocked, func(b Block) bool { return b.Code != BlockBusy }) {
 				all = append(all, problem.DecommissionStuck.Of(problem.Subject{Node: at.Name}, at.String()))
 			}
 		}

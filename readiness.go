@@ -418,7 +418,12 @@ func shortageReason(err error) string {
 // call. It can take as long as copying a node's data, and has no end while no disk has room. After a
 // restart with its directory, the node waits only for the moves that are possible.
 //
-// Partitions whose majority is on dead nodes are ignored. Once in sync, a node stays so
+// The node waits for an operator, and lists the problem rollout_halted, while a store that another member
+// serves has failed on it. A new disposable node also does so if the store has failed on a member that joined
+// after all that serve it, or while a partition with three or more replicas is offline. The manual's page
+// on fleets has the exceptions.
+//
+// Otherwise, partitions whose majority is on dead nodes are ignored. Once in sync, a node stays so
 // until it closes, is removed or fails; [Node.PlanStop] judges the present instead. The
 // first call starts a check in the background, which wakes each local partition once.
 //
@@ -490,7 +495,8 @@ func (n *Node) startInSyncCheck() *insync.Check {
 
 		Disposable: n.cfg.Disposable,
 		Zone:       n.cfg.Zone,
-		Record:     insync.Record{FS: n.cfg.FS, Dir: metadir.Path(n.cfg.FS, n.store.Dir())},
+		Record:     n.inSyncRecord(),
+		Passed:     &n.passed,
 
 		View: func(ctx context.Context) (NodeID, insync.View, error) {
 			r := n.Readiness()
@@ -513,6 +519,10 @@ func (n *Node) startInSyncCheck() *insync.Check {
 		n.running.Go(func() { check.Run(n.ctx) })
 	}
 	return check
+}
+
+func (n *Node) inSyncRecord() insync.Record {
+	return insync.Record{FS: n.cfg.FS, Dir: metadir.Path(n.cfg.FS, n.store.Dir())}
 }
 
 // catchUpTime is how far a replica that is in sync may trail its leader.

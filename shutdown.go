@@ -14,6 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/node/departure"
 	"github.com/stelelog/stele/internal/node/disposal"
 	"github.com/stelelog/stele/internal/node/insync"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -133,17 +134,21 @@ func stopPlan(name string, node NodeID, outage insync.Outage) StopPlan {
 //
 // It does not wait for what waiting cannot save: a group with one or two voters, a group that
 // has already lost its majority, or a cluster in which all running members wait to stop. It needs
-// no quorum, and returns nil at once on a client and on a node that has not joined, has failed or
-// is closed.
+// no quorum, and returns nil at once on a client and on a node that has not joined, has failed, is
+// closed or has no network.
 //
-// It logs once a minute what a stop would take offline. If ctx ends first, the error says so too,
-// and has the outcome Retry.
+// The problem stop_waiting and the log say what a stop would take offline, and which members the node
+// waits for. If ctx ends first, the error says so too, and has the outcome Retry.
 //
 // With Config.Disposable, a member instead hands over what other members can take, and decommissions
 // itself once three would stay, or as many as a topic has replicas. WaitToStop then returns nil only when the node
 // has been removed and nothing depends on its disk. If ctx ends or the node fails first, the error
 // says what is left and has the outcome Unknown: the hand-over goes on until the node is closed,
 // and a restart with the same directory cancels it.
+//
+// In a cluster with one or two voters, it is enough that one member stays. A disposable member without a
+// replica, vote or backlog waits for no replacement and no quorum: if the cluster cannot remove it
+// within 15 seconds, WaitToStop returns nil regardless, and does so at once if the node is not ready.
 //
 // A node that is made disposable, and stopped before it has delivered its earlier Accept backlog,
 // leaves as if an operator had decommissioned it.
@@ -153,7 +158,7 @@ func (n *Node) WaitToStop(ctx context.Context) error {
 	}
 	p := n.parts.Load()
 	switch {
-	case n.client != nil:
+	case n.client != nil, n.hasNoNetwork():
 		return nil
 	case n.cfg.Disposable && n.ids().Node != 0: // its disk can hold replicas before its components are open
 		return n.handOver(ctx)
@@ -161,12 +166,16 @@ func (n *Node) WaitToStop(ctx context.Context) error {
 		return nil
 	}
 
+	waiting := n.problems.Track(problem.TurnWaiting)
+	defer waiting.End()
+
 	err := n.whileOpen(ctx, p, func(ctx context.Context) error {
 		source := n.statusSource()
 		why := "the other members have not been checked yet"
 		warnAt := clock.System().Now().Add(2 * n.catchUpTime())
-		err := n.turn.Wait(ctx, p.view, source, n.catchUpTime(), func(cost insync.Outage) {
-			why = stopPlan(n.Name(), source.Node, cost).String()
+		err := n.turn.Wait(ctx, p.view, source, n.catchUpTime(), func(cost insync.Outage, awaited []string) {
+			why = fmt.Sprintf("%v; it waits for %s", stopPlan(n.Name(), source.Node, cost), strings.Join(awaited, ", "))
+			waiting.Fail(problem.Subject{}, errors.New(why))
 			if now := clock.System().Now(); now.After(warnAt) {
 				warnAt = now.Add(time.Minute)
 				n.cfg.Logger.Warn("waiting to stop", zap.String("reason", why))
@@ -187,7 +196,7 @@ func (n *Node) WaitToStop(ctx context.Context) error {
 // announceStop makes the cluster evacuate a disposable node, which stays a member until handOver.
 func (n *Node) announceStop() { n.stopping.Store(n.cfg.Disposable) }
 
-// handOver is WaitToStop for a disposable member. It returns nil only once the node has been removed.
+// handOver is WaitToStop for a disposable member. It returns nil only once nothing depends on its disk.
 func (n *Node) handOver(ctx context.Context) error {
 	n.announceStop()
 
@@ -199,7 +208,20 @@ func (n *Node) handOver(ctx context.Context) error {
 		Ended:    n.ended,
 		Removed:  n.wasRemoved,
 		Depart:   n.requestDeparture,
+		Empty:    n.holdsNothing,
+		Unready: func() string {
+			if r := n.Readiness(); !r.Ready() {
+				return r.String()
+			}
+			return ""
+		},
 	}.Wait(ctx)
+}
+
+// holdsNothing reports whether a member that stops is known to have no replica, vote or backlog.
+func (n *Node) holdsNothing() bool {
+	p := n.parts.Load()
+	return p != nil && p.disposal.Empty()
 }
 
 // requestDeparture tells the agent to leave. It describes how far the decommission is, or why it has not begun.
@@ -227,7 +249,7 @@ func (n *Node) requestDeparture() (state string, begun bool) {
 // warnOfSkippedHandOver logs what a disposable member still holds when it is closed.
 func (n *Node) warnOfSkippedHandOver() {
 	self := n.ids().Node
-	if !n.cfg.Disposable || self == 0 || n.wasRemoved() {
+	if !n.cfg.Disposable || self == 0 || n.wasRemoved() || n.hasNoNetwork() || n.holdsNothing() {
 		return
 	}
 

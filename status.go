@@ -115,6 +115,11 @@ func (n *Node) report() (r status.Report) {
 	r.Histories = n.progress.Histories(clock.System().Now())
 	r.EraseWithin = n.cfg.EraseWithin
 
+	r.Probe = status.ProbePending
+	if n.passed.Load() {
+		r.Probe = status.ProbePassed
+	}
+
 	for _, l := range n.net.Links() {
 		if l.Via != "" {
 			r.Relays = append(r.Relays, l.Via)

@@ -140,14 +140,17 @@ func (n *Node) applySettings(joined int64) (metadir.Settings, error) {
 	return stored, nil
 }
 
+// hasNoNetwork reports whether the node is a cluster by itself, which no other can join.
+func (n *Node) hasNoNetwork() bool { return n.single && n.Addr() == localAddr }
+
 // openParts opens the components that build on p.host, each after those that it uses. After an
 // error, the caller must call p.abandon.
 func (n *Node) openParts(ctx context.Context, p *parts, place membership.Joined, genesis metastore.Genesis) (err error) {
 	if p.meta, err = metastore.Open(ctx, n.metastoreConfig(p, place, genesis)); err != nil {
 		return err
 	}
-	noNetwork := n.single && n.Addr() == localAddr
-	if noNetwork && len(p.meta.Members()) != 1 {
+	n.passed.Store(n.cfg.Disposable && n.inSyncRecord().Has(place.Node))
+	if n.hasNoNetwork() && len(p.meta.Members()) != 1 {
 		return &ConfigError{"Listen", "", "host:port, because the cluster in " + n.cfg.Dir + " has other members"}
 	}
 
@@ -220,6 +223,7 @@ func (n *Node) openIngress(p *parts) (err error) {
 //	prober        checks the links to other members; the leader records impairments
 //	steward       controls membership while this node leads the metadata
 //	disposal      begins and cancels the decommissions of disposable members
+//	drains        learns whether decommissions lack disk space
 //	heartbeater   sends heartbeats to the metadata leader
 //	promoter      requests promotion to voter, unless this node is an observer
 //	joiner        locates the cluster after a loss of contact
@@ -252,6 +256,7 @@ func (n *Node) startMemberTasks(p *parts, place membership.Joined, joined bool) 
 	n.running.Go(func() { n.net.RecordImpairments(n.ctx) })
 	n.running.Go(func() { p.disposal.Run(n.ctx) })
 	n.running.Go(func() { p.briefs.Run(n.ctx) })
+	n.running.Go(func() { p.drains.WatchRoom(n.ctx, p.meta, n.statusSource) })
 	run(p.steward.Run)
 
 	heartbeater := membership.NewHeartbeater(membership.HeartbeaterConfig{ToLeader: leader, Says: request, Logger: log})
@@ -504,6 +509,7 @@ func (g metaGroup) TransferLeadership(ctx context.Context, to raftlog.ReplicaID)
 func (n *Node) newDisposalAgent(p *parts, self NodeID) *disposal.Agent {
 	return disposal.NewAgent(disposal.Config{
 		Meta:       p.meta,
+		Host:       p.host,
 		Self:       self,
 		Disposable: n.cfg.Disposable,
 		Backlog:    func() bool { return p.ingress.Stats().BacklogBytes > 0 },

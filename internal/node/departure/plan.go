@@ -4,9 +4,11 @@ import (
 	"fmt"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -18,6 +20,8 @@ import (
 // plan every second, and computing one for 100,000 partitions takes much of that. The zero value
 // is valid, and safe for concurrent use.
 type Planner struct {
+	outlook atomic.Pointer[status.Outlook] // of the metadata leader, while a member drains
+
 	mu struct {
 		sync.Mutex
 		plans map[raftlog.NodeID]Plan // at most maxPlans

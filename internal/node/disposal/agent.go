@@ -14,6 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/standing"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
 )
 
 // retryDelay is the time between passes while something is due. A change of the metadata ends it early.
@@ -30,6 +31,7 @@ var (
 // Config connects an Agent to its node.
 type Config struct {
 	Meta       *metastore.Store
+	Host       *raftlog.Host
 	Self       raftlog.NodeID
 	Disposable bool
 	Backlog    func() bool // reports whether accepted records are only on this node's disk
@@ -42,6 +44,7 @@ type Agent struct {
 	cfg      Config
 	wake     chan struct{}
 	stopping atomic.Bool
+	needed   atomic.Bool // Empty has found a replica, vote or backlog
 	obstacle atomic.Pointer[error]
 	uptime   atomic.Pointer[standing.Uptime]
 
@@ -64,6 +67,33 @@ func (a *Agent) Stop() {
 
 // Obstacle returns why the last pass could not update the node's record or begin its departure, or nil.
 func (a *Agent) Obstacle() error { return *a.obstacle.Load() }
+
+// Empty reports whether a stopping node has had no replica, vote or backlog at any call. Until
+// the node is removed, an election may still need a vote that it has just passed on.
+func (a *Agent) Empty() bool {
+	self, _ := a.cfg.Meta.Member(a.cfg.Self)
+	if !a.cfg.Meta.AppliedCaughtUp() && !self.Liveness.Observer {
+		return false // it may have a vote that it does not know of yet
+	}
+
+	if !a.needed.Load() && a.holdsAnything(self) {
+		a.needed.Store(true)
+	}
+	return !a.needed.Load()
+}
+
+func (a *Agent) holdsAnything(self metastore.Member) bool {
+	meta := a.cfg.Meta
+	conf := meta.GroupStatus().Conf
+	votes := slices.Contains(conf.Voters, self.Replica) || slices.Contains(conf.VotersOutgoing, self.Replica)
+	assigned, _, err := meta.Load(a.cfg.Self)
+	if votes || err != nil || assigned > 0 || a.cfg.Backlog() {
+		return true
+	}
+
+	// The disk can be ahead of the metadata after a restart.
+	return slices.ContainsFunc(a.cfg.Host.Replicas(), func(r storage.ReplicaState) bool { return r.Group != raftlog.MetadataGroup })
+}
 
 // Age returns standing.Facts.Age.
 func (a *Agent) Age() time.Duration { return a.uptime.Load().Age(clock.System().Now()) }
@@ -127,7 +157,9 @@ func (a *Agent) updateSelf(ctx context.Context, members []metastore.Member, self
 		stopping:   a.stopping.Load(),
 	}
 	if p.stopping && !self.Liveness.Draining() {
-		obstacle = checkRemaining(members, meta.Topics(), self.Node)
+		if !a.Empty() {
+			obstacle = a.checkRemaining(members, self.Node)
+		}
 		p.mayLeave = obstacle == nil
 	}
 
@@ -145,6 +177,11 @@ func (a *Agent) updateSelf(ctx context.Context, members []metastore.Member, self
 		return meta.SetDeparture(ctx, self.Node, self.Nonce, metastore.Drains)
 	}
 	return errors.Join(obstacle, meta.ChangeMember(ctx, members, next))
+}
+
+// checkRemaining applies the function of that name to the local metadata.
+func (a *Agent) checkRemaining(members []metastore.Member, leaving raftlog.NodeID) error {
+	return checkRemaining(members, len(a.cfg.Meta.GroupStatus().Conf.Voters), a.cfg.Meta.Topics(), leaving)
 }
 
 // noteDead records since when this node has seen each disposable member dead.
@@ -177,7 +214,7 @@ func (a *Agent) removeAbandoned(ctx context.Context, members []metastore.Member,
 		// wrong clock can only hasten the removal of a member that holds nothing.
 		deadFor := max(clock.System().Now().Sub(seen), self.Liveness.Stamp.Time().Sub(m.Liveness.Stamp.Time()))
 		replicas, _, err := meta.Load(m.Node)
-		if err != nil || !abandoned(m.Liveness, deadFor, replicas) || checkRemaining(members, meta.Topics(), m.Node) != nil {
+		if err != nil || !abandoned(m.Liveness, deadFor, replicas) || a.checkRemaining(members, m.Node) != nil {
 			continue
 		}
 

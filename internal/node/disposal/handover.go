@@ -16,6 +16,10 @@ import (
 // handOverPoll is how often a stopping disposable node looks at its progress.
 const handOverPoll = time.Second
 
+// emptyLimit is how long a node that holds nothing waits for its removal, which normally takes a little
+// longer than the notice to load balancers. Without the removal, it is listed as down for ten minutes.
+const emptyLimit = 15 * time.Second
+
 // HandOver follows the departure of a disposable member that is stopping.
 type HandOver struct {
 	Name     string
@@ -25,17 +29,20 @@ type HandOver struct {
 	Changed func() <-chan struct{} // returns a channel that is closed when Ended or Removed may have changed
 	Ended   func() error           // returns nil unless the node is closed, removed or failed
 	Removed func() bool
+	Empty   func() bool   // see Agent.Empty
+	Unready func() string // says why the node is not ready, as without a quorum, or returns ""
 	// Depart requests the departure, and may be repeated. It describes how far the decommission is, or
 	// why it has not begun.
 	Depart func() (state string, begun bool)
 }
 
-// Wait returns nil once the node has been removed. If ctx or the node ends first, the error says what
-// is left and has the outcome Unknown.
+// Wait returns nil once the node has been removed, or if it holds nothing and cannot be removed now. If ctx
+// or the node ends first, the error says what is left and has the outcome Unknown.
 func (h HandOver) Wait(ctx context.Context) error {
 	waiting := h.Problems.Track(problem.StopWaiting)
 	defer waiting.End()
-	warnAt := clock.System().Now().Add(problem.StopWaiting.After)
+	began := clock.System().Now()
+	warnAt := began.Add(problem.StopWaiting.After)
 
 	for {
 		changed := h.Changed()
@@ -44,13 +51,22 @@ func (h HandOver) Wait(ctx context.Context) error {
 			return nil
 		}
 
+		empty := h.Empty()
+		unready := h.Unready()
+		if empty && (ended != nil || unready != "" || clock.System().Now().Sub(began) >= emptyLimit) {
+			return nil
+		}
+
 		state, begun := h.Depart()
+		if unready != "" && ended == nil {
+			state += "; it is not ready (" + unready + "): remove that cause, or start the members that are down"
+		}
 		if ended != nil {
 			h.Logger.Error("the node has not finished its hand-over; keep its disk if you can", zap.String("state", state))
 			return raftlog.Unknown(fmt.Errorf("stele: the hand-over of %s has not finished: %s: %w", h.Name, state, ended))
 		}
 
-		if begun {
+		if begun && unready == "" {
 			waiting.End() // the leader reports a decommission that is stuck
 		} else {
 			waiting.Fail(problem.Subject{Node: h.Name}, errors.New(state))

@@ -2,23 +2,23 @@
 //
 // It only decides who drains. The planner moves the replicas and the membership controller removes
 // the member, as for an operator's decommission without force, so their guards apply: no copy goes
-// before its successor exists, and three voters remain. Every decision is committed with
+// before its successor exists, and three voters never become fewer. Every decision is committed with
 // metastore.Store.ChangeMember, which fails if another node has decided meanwhile.
 //
 // Each member runs one [Agent], on one goroutine. A member that stops waits for its removal with a [HandOver].
 package disposal
 
 import (
-	"cmp"
 	"fmt"
 	"time"
 
+	"github.com/stelelog/stele/internal/standing"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )
 
 const (
-	// fewestMembers stay, whoever stops or dies.
+	// fewestMembers stay, whoever stops or dies, once the cluster has had that many voters.
 	fewestMembers = 3
 	// removeAfter is how long a dead member without replicas stays one. A machine that returns
 	// sooner, as after a network split, needs no restart.
@@ -26,7 +26,7 @@ const (
 )
 
 // checkRemaining returns an error unless enough live members would stay without the one that leaves.
-func checkRemaining(members []metastore.Member, topics []metastore.Topic, leaving raftlog.NodeID) error {
+func checkRemaining(members []metastore.Member, voters int, topics []metastore.Topic, leaving raftlog.NodeID) error {
 	var staying, mayVote int
 	for _, m := range members {
 		if m.Node == leaving || m.Liveness.Down() || m.Liveness.Draining() {
@@ -37,12 +37,17 @@ func checkRemaining(members []metastore.Member, topics []metastore.Topic, leavin
 			mayVote++
 		}
 	}
-	if mayVote < fewestMembers {
-		return fmt.Errorf("%d other live members that may vote would stay, but %d must: add a node", mayVote, fewestMembers)
+
+	fewest := fewestMembers
+	if standing.MayLeaveOneVoter(voters) {
+		fewest = 1
+	}
+	if mayVote < fewest {
+		return fmt.Errorf("%d other live members that may vote would stay, but %d must: add a node", mayVote, fewest)
 	}
 
 	for _, t := range topics {
-		required := int(cmp.Or(t.MinReplicas, t.Config.Replicas))
+		required := standing.RequiredReplicas(&t)
 		if t.State.Kept() && staying < required {
 			return fmt.Errorf("%d other live members would stay, but topic %q has %d replicas: add a node", staying, t.Name, required)
 		}
@@ -55,7 +60,7 @@ type process struct {
 	disposable bool // by its configuration
 	backlog    bool // it has accepted records that are only on its disk
 	stopping   bool
-	mayLeave   bool // it is stopping, and enough members would stay
+	mayLeave   bool // it is stopping, and is empty or enough members would stay
 }
 
 // desired returns the status that a node should give its own member record.

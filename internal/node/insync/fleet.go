@@ -25,8 +25,8 @@ const (
 	newMember
 )
 
-// A fleet is a cluster with disposable members, as one member sees it. Its methods are pure. None waits
-// for what cannot be done, except for a lack of room.
+// A fleet is a cluster as one member sees it. Its methods are pure. Those in this file wait for nothing
+// that cannot be done, except for a lack of room. The cases that need an operator are in halt.go.
 type fleet struct {
 	View
 	self        raftlog.NodeID
@@ -43,6 +43,9 @@ func (f fleet) memberState(node raftlog.NodeID) standing.State {
 	}
 	return f.last.state(node, true)
 }
+
+// stays reports whether a member responds, and neither stops nor drains.
+func (f fleet) stays(node raftlog.NodeID) bool { return f.memberState(node) == standing.Counts }
 
 // leader returns the report of the metadata leader.
 func (f fleet) leader() (report status.Report, ok bool) {
@@ -128,13 +131,17 @@ func (f fleet) missingCopies(outlook *status.Outlook) string {
 		len(waiting), waiting[0])
 }
 
-// isOffline reports whether p has no majority to copy from. Waiting for it would keep self from serving
-// the other partitions. A new member takes only dead marks for that, because its success allows a kill.
+// isOffline reports whether p has no majority to copy from. Whether that holds up a rollout is for
+// offlinePartitions to say. A new member takes only dead marks for it, because its success allows a kill.
 func (f fleet) isOffline(p Partition) bool {
 	if f.role == newMember {
 		return f.majorityDead(p.Partition)
 	}
-	return !standing.Majority(p.Replicas, func(a metastore.Assignment) bool { return f.memberState(a.Node) != standing.Down })
+	return !f.majorityResponds(p)
+}
+
+func (f fleet) majorityResponds(p Partition) bool {
+	return standing.Majority(p.Replicas, func(a metastore.Assignment) bool { return f.memberState(a.Node) != standing.Down })
 }
 
 // hasSpare reports whether a member that stays has no replica of p.
@@ -142,7 +149,7 @@ func (f fleet) hasSpare(p Partition) bool {
 	holders := nodesOf(p.Replicas)
 	return slices.ContainsFunc(f.Members, func(m metastore.Member) bool {
 		usable := m.Liveness.TakesReplicas() || f.role == newMember // a rollout must halt at a full disk
-		return usable && f.memberState(m.Node) == standing.Counts && !slices.Contains(holders, m.Node)
+		return usable && f.stays(m.Node) && !slices.Contains(holders, m.Node)
 	})
 }
 
@@ -172,24 +179,23 @@ func (f fleet) lagging() string {
 	if f.role != newMember {
 		return ""
 	}
-	stays := func(node raftlog.NodeID) bool { return f.memberState(node) == standing.Counts }
 
 	for _, node := range slices.Concat(f.metadataVoters()...) {
-		if stays(node) && !f.last.votes(node) {
+		if f.stays(node) && !f.last.votes(node) {
 			return "the voter " + f.member(node).Name + " is not ready"
 		}
 	}
 
 	for p := range f.partitions {
 		for _, node := range slices.Concat(f.last.voters(p)...) {
-			if stays(node) && !caughtUp(replica{p.Group, node}, f.first, f.last) && !f.isOffline(p) {
+			if f.stays(node) && !caughtUp(replica{p.Group, node}, f.first, f.last) && !f.isOffline(p) {
 				return fmt.Sprintf("the replica of %v on %s has not caught up", p, f.member(node).Name)
 			}
 		}
 	}
 
 	for _, m := range f.Members {
-		if missing := loadingStore(f.View, m.Node, f.last.reports[m.Node].Machines); missing != "" && stays(m.Node) {
+		if missing := loadingStore(f.View, m.Node, f.last.reports[m.Node].Machines); missing != "" && f.stays(m.Node) {
 			return m.Name + " " + missing
 		}
 	}

@@ -4,8 +4,8 @@
 package insync
 
 import (
+	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -58,6 +58,17 @@ func (v View) member(node raftlog.NodeID) metastore.Member {
 		return v.Members[i]
 	}
 	return metastore.Member{}
+}
+
+// names returns the sorted names of the members among nodes.
+func (v View) names(nodes []raftlog.NodeID) (names []string) {
+	for _, m := range v.Members {
+		if slices.Contains(nodes, m.Node) {
+			names = append(names, m.Name)
+		}
+	}
+	slices.Sort(names)
+	return names
 }
 
 // majorityDead reports whether p has no majority on members that are not marked dead.
@@ -147,7 +158,9 @@ type Config struct {
 	Disposable bool
 	Zone       string
 	Record     Record
-	Problems   *problem.List // may be nil
+	// Passed says that the node has been in sync. The node sets it from Record when it becomes a member.
+	Passed   *atomic.Bool
+	Problems *problem.List // may be nil
 }
 
 // A Check follows a node until it is in sync. Its methods are safe for concurrent use.
@@ -159,13 +172,21 @@ type Check struct {
 
 	// Run owns these.
 	caughtUp   map[raftlog.GroupID]bool // the local replicas that have caught up once
+	reporter   *reporter
+	flaps      standing.Flaps
 	previous   sample
 	cleanSince time.Time // monotonic; zero unless a sample was clean, and no move was due since
 }
 
 // NewCheck returns a check that does nothing before Run.
 func NewCheck(cfg Config) *Check {
-	c := &Check{cfg: cfg, done: make(chan struct{}), caughtUp: map[raftlog.GroupID]bool{}}
+	c := &Check{
+		cfg:      cfg,
+		done:     make(chan struct{}),
+		caughtUp: map[raftlog.GroupID]bool{},
+		reporter: newReporter(cfg.Problems),
+		flaps:    standing.Flaps{},
+	}
 	c.missing.Store(new("its replicas have not been checked yet"))
 	return c
 }
@@ -182,8 +203,7 @@ func (c *Check) Ask() { c.asked.Store(true) }
 
 // Run returns when the node is in sync or ctx ends. It must be called once.
 func (c *Check) Run(ctx context.Context) {
-	stalled := c.cfg.Problems.Track(problem.InSyncStalled)
-	defer stalled.End()
+	defer c.reporter.end()
 
 	for {
 		missing := c.attempt(ctx)
@@ -191,16 +211,14 @@ func (c *Check) Run(ctx context.Context) {
 			return
 		}
 
-		// Whatever halts a rollout is listed. The reason counts what is left, so it changes with any progress.
-		if previous := c.missing.Swap(&missing); *previous == missing && c.asked.Load() {
-			stalled.Fail(problem.Subject{}, errors.New(missing))
-		} else {
-			stalled.End()
-		}
-
+		c.missing.Store(&missing)
 		if missing == "" {
+			c.cfg.Passed.Store(true)
 			close(c.done)
 			return
+		}
+		if c.asked.Load() { // otherwise no rollout waits
+			c.reporter.noteWait(missing)
 		}
 
 		wait := pause
@@ -226,11 +244,14 @@ func (c *Check) attempt(ctx context.Context) string {
 		return missing
 	}
 
-	if missing := loadingStore(v, self, c.cfg.Machines()); missing != "" {
+	machines := c.cfg.Machines()
+	if missing := loadingStore(v, self, machines); missing != "" {
 		return "it " + missing
 	}
 
-	if !c.cfg.Disposable && !status.AnyDisposable(v.Members) {
+	// Among fixed members, only a failed store needs the others' reports.
+	failed := slices.ContainsFunc(machines, func(m status.Machine) bool { return m.Failure != "" })
+	if c.allFixed(v) && !failed {
 		return missingVote(v, self, nil, v.Version >= since.Disposal)
 	}
 	if c.cfg.Disposable && !c.asked.Load() {
@@ -239,25 +260,59 @@ func (c *Check) attempt(ctx context.Context) string {
 	return c.checkFleet(self, v, gather(ctx, v, self, c.cfg.Source()))
 }
 
-// checkFleet returns what a member of a cluster with disposable ones must wait for, given a new sample.
+func (c *Check) allFixed(v View) bool { return !c.cfg.Disposable && !status.AnyDisposable(v.Members) }
+
+func (c *Check) role() role {
+	switch {
+	case !c.cfg.Disposable:
+		return fixedMember
+	case c.cfg.Passed.Load():
+		return returningMember
+	}
+	return newMember
+}
+
+// checkFleet returns what the node must wait for on other members, given a new sample.
 func (c *Check) checkFleet(self raftlog.NodeID, v View, s sample) string {
 	f := fleet{
 		View:     v,
 		self:     self,
 		zone:     c.cfg.Zone,
-		role:     fixedMember,
+		role:     c.role(),
 		rebuilds: c.cfg.Rebuilds,
 		first:    c.previous,
 		last:     s,
 	}
 	c.previous = s
-	if !c.cfg.Disposable {
-		return f.missingMoves()
+
+	now := clock.System().Now()
+	silent := map[raftlog.NodeID]bool{}
+	for _, m := range v.Members {
+		silent[m.Node] = !s.responded(m.Node)
+	}
+	c.flaps.Observe(silent, now)
+
+	var missing string
+	halted := f.halt()
+	if halted.kind != nil {
+		c.cleanSince = time.Time{}
+	} else if missing = c.confirm(f, now); missing != "" {
+		halted = f.flapping(c.flaps)
 	}
 
-	f.role = newMember
-	if c.cfg.Record.has(self) {
-		f.role = returningMember
+	if c.asked.Load() {
+		c.reporter.noteHalt(halted, now)
+	}
+	return cmp.Or(halted.reason, missing)
+}
+
+// confirm returns what is missing until the samples have been clean for as long as the node's role needs.
+func (c *Check) confirm(f fleet, now time.Time) string {
+	switch {
+	case c.allFixed(f.View):
+		return missingVote(f.View, f.self, nil, f.Version >= since.Disposal)
+	case f.role == fixedMember:
+		return f.missingMoves()
 	}
 
 	if missing := f.missingMoves(); missing != "" {
@@ -270,7 +325,6 @@ func (c *Check) checkFleet(self raftlog.NodeID, v View, s sample) string {
 		return missing
 	}
 
-	now := clock.System().Now()
 	if c.cleanSince.IsZero() {
 		c.cleanSince = now
 	}
@@ -278,7 +332,7 @@ func (c *Check) checkFleet(self raftlog.NodeID, v View, s sample) string {
 		return fmt.Sprintf("it waits for %v, in case another member is about to stop", confirmAfter)
 	}
 
-	c.cfg.Record.add(self)
+	c.cfg.Record.add(f.self)
 	return ""
 }
 
@@ -313,7 +367,7 @@ func (c *Check) catchUp(ctx context.Context, own []Partition) string {
 }
 
 // loadingStore describes a store that a node with these machines has yet to load, or returns "". A
-// store that has failed is listed as a problem instead, and one whose log has no majority cannot load.
+// store that has failed is left to failedStore, and one whose log has no majority cannot load.
 func loadingStore(v View, node raftlog.NodeID, machines []status.Machine) string {
 	for p := range v.partitions {
 		if p.Index != 0 || !reserved.RunsStore(p.Topic) || !slices.Contains(nodesOf(p.Replicas), node) {

@@ -21,7 +21,8 @@ func (r Record) path(node raftlog.NodeID) string {
 	return r.FS.PathJoin(r.Dir, fmt.Sprintf("IN-SYNC.%d", uint64(node)))
 }
 
-func (r Record) has(node raftlog.NodeID) bool {
+// Has reports whether the member has been in sync.
+func (r Record) Has(node raftlog.NodeID) bool {
 	_, err := r.FS.Stat(r.path(node))
 	return err == nil
 }

@@ -169,12 +169,17 @@ func (v View) metadataVoters() (configs [][]raftlog.NodeID) {
 func outageOf(v View, stop raftlog.NodeID, first, last sample) (o Outage) {
 	o.Metadata = slices.ContainsFunc(v.metadataVoters(), func(voters []raftlog.NodeID) bool { return needs(voters, stop, last.votes) })
 	for p := range v.partitions {
-		inSync := func(n raftlog.NodeID) bool { return last.state(n, caughtUp(replica{p.Group, n}, first, last)).Serves() }
+		inSync := serves(p, first, last)
 		if slices.ContainsFunc(last.voters(p), func(voters []raftlog.NodeID) bool { return needs(voters, stop, inSync) }) {
 			o.Partitions = append(o.Partitions, p)
 		}
 	}
 	return o
+}
+
+// serves returns a function that reports whether p can count on a node's replica while another restarts.
+func serves(p Partition, first, last sample) func(raftlog.NodeID) bool {
+	return func(n raftlog.NodeID) bool { return last.state(n, caughtUp(replica{p.Group, n}, first, last)).Serves() }
 }
 
 func nodesOf(replicas []metastore.Assignment) (nodes []raftlog.NodeID) {

@@ -50,8 +50,14 @@ const settleRounds = 4
 
 // Wait returns nil when the node may stop, which it then must, or the error of ctx. view returns the
 // local metadata. within is as for PlanStop. blocked is called after each check that has found that a
-// stop would cause an outage.
-func (t *Turn) Wait(ctx context.Context, view func() View, source status.Source, within time.Duration, blocked func(Outage)) error {
+// stop would cause an outage, with the names of the members whose replicas are down, stopping or behind.
+func (t *Turn) Wait(
+	ctx context.Context,
+	view func() View,
+	source status.Source,
+	within time.Duration,
+	blocked func(cost Outage, awaited []string),
+) error {
 	t.add(&t.waiters, 1)
 	defer t.add(&t.waiters, -1)
 
@@ -86,7 +92,7 @@ func (t *Turn) Wait(ctx context.Context, view func() View, source status.Source,
 		first = last
 		if !v.cost.None() {
 			rounds = 0
-			blocked(v.cost)
+			blocked(v.cost, v.awaited)
 		}
 
 		if err := clock.Sleep(ctx, clock.System(), within/4+rand.N(within/2), nil); err != nil {
@@ -98,8 +104,9 @@ func (t *Turn) Wait(ctx context.Context, view func() View, source status.Source,
 // A verdict is what a stop would cost, as far as waiting can help.
 type verdict struct {
 	cost     Outage
-	shutdown bool // the whole cluster is stopping
-	certain  bool // it does not rest on the silence of a member
+	awaited  []string // the other members on which the groups in cost cannot count
+	shutdown bool     // the whole cluster is stopping
+	certain  bool     // it does not rest on the silence of a member
 }
 
 // allows reports whether the node may stop, after so many checks in a row have found no cost.
@@ -146,5 +153,18 @@ func verdictOf(v View, self raftlog.NodeID, first, last sample, stopping map[raf
 			result.cost.Partitions = append(result.cost.Partitions, p)
 		}
 	}
+	result.awaited = awaited(v, self, result.cost, first, last)
 	return result
+}
+
+// awaited returns the names of the members, other than self, on which the groups of an outage cannot count.
+func awaited(v View, self raftlog.NodeID, o Outage, first, last sample) []string {
+	var nodes []raftlog.NodeID
+	if o.Metadata {
+		nodes = slices.DeleteFunc(slices.Concat(v.metadataVoters()...), last.votes)
+	}
+	for _, p := range o.Partitions {
+		nodes = append(nodes, slices.DeleteFunc(slices.Concat(last.voters(p)...), serves(p, first, last))...)
+	}
+	return v.names(slices.DeleteFunc(nodes, func(n raftlog.NodeID) bool { return n == self }))
 }

@@ -4,6 +4,7 @@ package drills
 
 import (
 	"context"
+	"errors"
 	"strings"
 	"testing"
 	"time"
@@ -28,6 +29,42 @@ var disposalDrills = []drill{{
 		return f.Node(0), func() {
 			f.Add()
 			require.NoError(t, <-stopped)
+		}
+	},
+}, {
+	code: "stop_waiting", subject: stele.ProblemSubject{Node: "node-2"}, detail: "it waits for node-1",
+	cause: func(t *testing.T) (*stele.Node, func()) {
+		f := feature.Start(t, 3)
+		f.Kill(1)
+		stopping := f.Node(2)
+		stopped := make(chan error, 1)
+		go func() { stopped <- stopping.WaitToStop(t.Context()) }()
+		return f.Node(0), func() {
+			f.Restart(1)
+			require.NoError(t, <-stopped)
+		}
+	},
+}, {
+	// The halts of disposable nodes are caused and ended in package fleet.
+	code: "rollout_halted", subject: stele.ProblemSubject{Node: "node-2"}, detail: "has failed on node-2",
+	cause: func(t *testing.T) (*stele.Node, func()) {
+		c := startSimulated(t, 3, func(*stele.Config) {})
+		c.Member(2).FS.SetHook(func(op simfs.Op) error {
+			if strings.Contains(op.Path, "/state/") {
+				return errors.New("a bad release")
+			}
+			return nil
+		})
+		on := feature.On(t, c.Node(0))
+		on.OK(kv.Open(t.Context(), c.Node(0), "keys", kv.Config{}))
+		c.Sleep(5 * time.Second)
+		require.Error(t, c.Node(2).WaitInSync(on.Within(time.Second)))
+
+		return c.Node(0), func() {
+			c.Close(2)
+			c.Member(2).FS.SetHook(nil)
+			c.Start(2)
+			require.NoError(t, c.Node(2).WaitInSync(t.Context()))
 		}
 	},
 }, {

@@ -88,7 +88,7 @@ func run(t *testing.T, opts options, test func(*fleet)) {
 		}()
 
 		first := f.launch(opts.size)
-		_, err := f.first().Bootstrap(f.within(time.Minute), stele.BootstrapOptions{})
+		_, err := f.first().Bootstrap(f.within(time.Minute), stele.BootstrapOptions{Expect: min(opts.size, 3)})
 		require.NoError(t, err)
 		f.waitInSync(first...)
 		virtual.Sleep(5 * time.Second) // for the cluster version and the zones

@@ -13,6 +13,8 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 )
 
 // signaled returns ctx as signal.NotifyContext leaves it after a signal.
@@ -90,5 +92,16 @@ func TestShutdownOfASingleNodeDoesNotWait(t *testing.T) {
 	feature.Run(t, 1, func(f *feature.Fixture) {
 		f.Create("orders", stele.TopicConfig{})
 		require.NoError(f, f.Node(0).Shutdown(f.Within(100*time.Millisecond)))
+	})
+}
+
+func TestShutdownWithoutANetworkDoesNotWait(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		node, err := stele.Open(t.Context(), stele.Config{Dir: "data", FS: simfs.New(1), Disposable: true})
+		require.NoError(t, err)
+
+		f := feature.On(t, node)
+		f.Create("orders", stele.TopicConfig{})
+		require.NoError(t, node.Shutdown(f.Within(100*time.Millisecond)))
 	})
 }
