@@ -19,8 +19,9 @@ import (
 
 // A load writes through random machines in several ways, and remembers what was acknowledged.
 type load struct {
-	f    *fleet
-	stop func()
+	f          *fleet
+	operations map[string]operation
+	stop       func()
 
 	mu    sync.Mutex
 	acked map[string][]string // values, by the name of the operation
@@ -35,25 +36,31 @@ func (f *fleet) startLoad(partitions uint32) *load {
 	setup.Create("jobs", stele.TopicConfig{})
 	setup.OK(f.first().EnsureQueue(setup.Ctx, "jobs", "work", stele.QueueConfig{}))
 
-	ctx, cancel := context.WithCancel(f.Context())
-	var writers sync.WaitGroup
-	l := &load{
-		f:     f,
-		stop:  func() { cancel(); writers.Wait() },
-		acked: map[string][]string{},
-		done:  map[string]bool{},
-	}
-	f.Cleanup(l.stop)
+	l := &load{f: f, done: map[string]bool{}}
+	return l.start(map[string]operation{"produce": produce, "accept": accept, "transact": transact, "put": put, "work": l.work})
+}
 
-	for name, op := range l.operations() {
+// startLightLoad writes only records and keys, which need no system topics.
+func (f *fleet) startLightLoad(partitions uint32) *load {
+	feature.On(f, f.first()).Create("orders", stele.TopicConfig{Partitions: partitions})
+
+	l := &load{f: f}
+	return l.start(map[string]operation{"produce": produce, "put": put})
+}
+
+func (l *load) start(operations map[string]operation) *load {
+	ctx, cancel := context.WithCancel(l.f.Context())
+	var writers sync.WaitGroup
+	l.operations = operations
+	l.acked = map[string][]string{}
+	l.stop = func() { cancel(); writers.Wait() }
+	l.f.Cleanup(l.stop)
+
+	for name, op := range operations {
 		writers.Go(func() { l.repeat(ctx, name, op) })
 	}
 	l.awaitProgress()
 	return l
-}
-
-func (l *load) operations() map[string]operation {
-	return map[string]operation{"produce": produce, "accept": accept, "transact": transact, "put": put, "work": l.work}
 }
 
 func (l *load) repeat(ctx context.Context, name string, op operation) {
@@ -145,7 +152,7 @@ func (l *load) count(name string) int {
 func (l *load) awaitProgress() {
 	l.f.Helper()
 	before := map[string]int{}
-	for name := range l.operations() {
+	for name := range l.operations {
 		before[name] = l.count(name)
 	}
 	for name, n := range before {
