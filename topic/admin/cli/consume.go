@@ -12,6 +12,9 @@ import (
 	"net/http"
 	"net/url"
 	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/topic/admin/internal/api"
@@ -126,17 +129,7 @@ func (c *consuming) run(ctx context.Context, partitions []uint32) error {
 		}
 		wg.Wait()
 	} else {
-		for _, p := range partitions {
-			if err := c.partition(ctx, p); err != nil {
-				failed(p, err)
-				if !client.HasAnswered(err) {
-					break // nobody is there for the others either
-				}
-			}
-			if c.enough() {
-				break
-			}
-		}
+		c.inTurn(ctx, partitions, failed)
 	}
 
 	c.mu.Lock()
@@ -145,6 +138,55 @@ func (c *consuming) run(ctx context.Context, partitions []uint32) error {
 		last = fmt.Errorf("%s could not be read", api.Plural(bad, "partition", "partitions"))
 	}
 	return errors.Join(last, c.err, c.out.Flush())
+}
+
+// inTurn prints one partition after the other, and calls failed for those that cannot be read.
+func (c *consuming) inTurn(ctx context.Context, partitions []uint32, failed func(uint32, error)) {
+	for len(partitions) > 0 && !c.enough() {
+		p := partitions[0]
+		partitions = partitions[1:]
+		err := c.partition(ctx, p)
+		if err == nil {
+			continue
+		}
+
+		failed(p, err)
+		if !client.HasAnswered(err) {
+			return // no node would respond for the others either
+		}
+		if client.RemoteOutcome(err) == stele.OutcomeRetry {
+			partitions = c.available(ctx, partitions, failed) // or each offline one would take the whole timeout too
+		}
+	}
+}
+
+// checksAtOnce bounds the concurrent requests of available.
+const checksAtOnce = 128
+
+// available returns the partitions that some node can read now, and calls failed for the others.
+func (c *consuming) available(ctx context.Context, partitions []uint32, failed func(uint32, error)) (readable []uint32) {
+	errs := make([]error, len(partitions))
+	var checks errgroup.Group
+	checks.SetLimit(checksAtOnce)
+	for i, p := range partitions {
+		checks.Go(func() error {
+			remote := c.client.Fork()
+			remote.Timeout = min(remote.Timeout, client.ReadPatience*time.Duration(len(remote.Addrs)))
+			noRecords := url.Values{"partition": {api.Itoa(p)}, "from": {"end"}}
+			errs[i] = remote.CallJSON(ctx, http.MethodGet, client.TopicPath(c.topic, "/records"), noRecords, nil, nil)
+			return nil
+		})
+	}
+	_ = checks.Wait() // the errors are in errs
+
+	for i, p := range partitions {
+		if errs[i] != nil {
+			failed(p, errs[i])
+		} else {
+			readable = append(readable, p)
+		}
+	}
+	return readable
 }
 
 // wanted is how many records are still to be printed.
@@ -170,7 +212,8 @@ func (c *consuming) partition(ctx context.Context, partition uint32) error {
 			var err error
 			got, err = c.stream(ctx, opening, remote, addr, partition, at)
 			// The next attempt continues after the records that were printed.
-			if got.next != "" && client.RemoteOutcome(err) == stele.OutcomeRetry {
+			progressed := got.next != "" && (c.follow || got.next != at)
+			if progressed && client.RemoteOutcome(err) == stele.OutcomeRetry {
 				remote.GoOn()
 				return nil
 			}
@@ -192,14 +235,16 @@ type piece struct {
 // stream prints the records that one node sends. The context opening bounds only the
 // wait for the response to begin.
 func (c *consuming) stream(
-	ctx, opening context.Context,
+	command, opening context.Context,
 	remote *client.Client,
 	addr string,
 	partition uint32,
 	from string,
 ) (got piece, err error) {
-	ctx, cancel := context.WithCancel(ctx)
+	// The node must get the deadline of opening, and not that of the whole command.
+	ctx, cancel := context.WithCancel(context.WithoutCancel(command))
 	defer cancel()
+	defer context.AfterFunc(command, cancel)()
 	opened := context.AfterFunc(opening, cancel)
 
 	q := url.Values{
@@ -208,7 +253,15 @@ func (c *consuming) stream(
 		"follow":    {fmt.Sprint(c.follow)},
 		"n":         {api.Itoa(c.wanted())},
 	}
-	answer, err := remote.Do(ctx, addr, http.MethodGet, client.TopicPath(c.topic, "/records"), q, nil)
+	client.SetTimeout(opening, q)
+
+	var answer *http.Response
+	path := client.TopicPath(c.topic, "/records")
+	if c.follow { // the partition may be idle for any time
+		answer, err = remote.Do(ctx, addr, http.MethodGet, path, q, nil)
+	} else {
+		answer, err = remote.Download(ctx, addr, path, q)
+	}
 	if err != nil {
 		return got, err
 	}

@@ -361,7 +361,7 @@ func (s *shownRecords) online(ctx context.Context, c *client.Client, source stel
 		q.Set("n", api.Itoa(s.left))
 	}
 
-	answer, err := c.Do(ctx, c.Addrs[0], http.MethodGet, quarantinePath(source.Dir, "/records"), q, nil)
+	answer, err := c.Download(ctx, c.Addrs[0], quarantinePath(source.Dir, "/records"), q)
 	if err != nil {
 		return err
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"time"
 
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/admin/internal/client"
@@ -23,10 +24,13 @@ func runScan(ctx context.Context, args []string, io console) error {
 		}()
 
 		for more := true; more; {
+			began := time.Now()
 			var page api.ScanPage
 			if err := c.CallJSON(ctx, http.MethodGet, client.TopicPath(topic, "/scan"), url.Values{"cursor": {*cursor}}, nil, &page); err != nil {
 				return err
 			}
+
+			took := time.Since(began)
 
 			var lines bytes.Buffer
 			for _, r := range page.Records {
@@ -39,9 +43,26 @@ func runScan(ctx context.Context, args []string, io console) error {
 			// The cursor moves only past records that have been printed.
 			*cursor = string(page.Cursor)
 			more = page.More
+
+			// New records in the other partitions would hide for ever that one makes no progress.
+			if page.Interrupted {
+				if err := awaitPartitions(ctx, c, topic, max(c.Timeout-took, c.Timeout/4)); err != nil {
+					return err
+				}
+			}
 		}
 		return nil
 	})
+}
+
+// awaitPartitions returns an error unless all partitions of a topic are available within a timeout.
+func awaitPartitions(ctx context.Context, c *client.Client, topic string, timeout time.Duration) error {
+	c = c.Fork()
+	c.Timeout = timeout
+	if err := c.CallJSON(ctx, http.MethodGet, client.TopicPath(topic, "/offsets"), nil, nil, nil); err != nil {
+		return fmt.Errorf("the scan is incomplete: %w", err)
+	}
+	return nil
 }
 
 func recordValue(r api.RecordLine) string {

@@ -13,4 +13,6 @@ type ScanPage struct {
 	Records []RecordLine `json:"records"`
 	Cursor  stele.Cursor `json:"cursor"`
 	More    bool         `json:"more"`
+	// Interrupted says that the timeout or an error has ended the page early, as when a partition is offline.
+	Interrupted bool `json:"interrupted,omitempty"`
 }

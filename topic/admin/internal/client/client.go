@@ -177,6 +177,14 @@ func (c *Client) Do(ctx context.Context, addr, method, path string, query url.Va
 	return c.Stream(ctx, addr, method, path, query, &heldBody{rest: bytes.NewReader(body)})
 }
 
+// SetTimeout asks the node to give up before the deadline of ctx, if it has one, so that its error arrives in time.
+func SetTimeout(ctx context.Context, query url.Values) {
+	if deadline, ok := ctx.Deadline(); ok {
+		left := max(time.Until(deadline)*3/4, time.Millisecond)
+		query.Set("timeout", min(left, api.MaxTimeout).String())
+	}
+}
+
 // send returns the response to a request, whatever its status.
 func (c *Client) send(ctx context.Context, addr, method, path string, query url.Values, content io.Reader) (*http.Response, error) {
 	reached := false
@@ -185,10 +193,7 @@ func (c *Client) send(ctx context.Context, addr, method, path string, query url.
 	if query == nil {
 		query = url.Values{}
 	}
-	if deadline, ok := ctx.Deadline(); ok { // less than we have, so that the node's answer still finds us
-		left := max(time.Until(deadline)*3/4, time.Millisecond)
-		query.Set("timeout", min(left, api.MaxTimeout).String())
-	}
+	SetTimeout(ctx, query)
 
 	host, prefix, _ := strings.Cut(addr, "/")
 	if prefix != "" {

@@ -55,6 +55,7 @@ func (s *Server) scan(ctx context.Context, in scanIn) (api.ScanPage, error) {
 		}
 
 		// After an error, the records so far are still a page, and the next request continues from there.
+		page.Interrupted = err != nil
 		if page.More = err != nil || len(page.Records) == pageRecords || size >= pageBytes; page.More {
 			break
 		}
