@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"hash/fnv"
 	"math/rand/v2"
+	"reflect"
 	"slices"
 	"sync"
 
@@ -95,7 +96,6 @@ type replicaHistory struct {
 	hard    storage.HardState
 	applied raftlog.Index                  // last index released for applying, or 0
 	done    raftlog.Index                  // last index known to be applied
-	behind  bool                           // core has asked for a copy of the log
 	log     map[raftlog.Index]raftlog.Term // appended since core was opened
 	leads   raftlog.Term                   // term at the last step, if it was the leader
 	commit  raftlog.Index                  // at the last step
@@ -210,12 +210,10 @@ func (h *history) step(l *processHistory, core *raftlog.Core, s *raftlog.Status,
 	}
 	r.done = s.Applied
 
-	// It fell behind the leader's log start and was given a copy. It asks for one by its durable commit index,
-	// so with a slow disk it may have applied entries past that start meanwhile.
-	if r.core != core && r.core != nil && (s.LogStart > r.applied || r.behind) {
+	// Only a replica that has installed a copy of the log may skip entries.
+	if r.core != core && r.core != nil && resetOf(core) != resetOf(r.core) {
 		r.applied = max(r.applied, s.Applied)
 	}
-	r.behind = s.NeedsSnapshot || (r.behind && r.core == core)
 
 	if r.core != core || r.log == nil {
 		r.core = core
@@ -248,6 +246,12 @@ func (h *history) step(l *processHistory, core *raftlog.Core, s *raftlog.Status,
 
 	r.commit = s.Commit
 	r.conf = s.Conf
+}
+
+// resetOf returns the ID of the copy or snapshot that a replica had last installed when core was opened, or 0.
+// It uses reflection, so that package raftlog need not export the ID for this check alone.
+func resetOf(core *raftlog.Core) uint64 {
+	return reflect.ValueOf(core).Elem().FieldByName("state").FieldByName("Log").FieldByName("Reset").Uint()
 }
 
 // creationIndex is the last index of a group's bootstrap entries.

@@ -176,3 +176,24 @@ func TestHistoryFindsOtherMetadata(t *testing.T) {
 	require.Len(t, c.Violations(), 2)
 	require.Contains(t, c.Violations()[1], "node-1 at 7: a partition of no topic")
 }
+
+func TestOnlyAnInstalledCopyExcusesAJump(t *testing.T) {
+	open := func(reset uint64) *raftlog.Core {
+		state := storage.ReplicaState{Group: 2, Replica: 1}
+		state.Log.Reset = reset
+		core, err := raftlog.NewCore(raftlog.CoreConfig{State: state})
+		require.NoError(t, err)
+		return core
+	}
+	apply := func(index raftlog.Index) *raftlog.Effects {
+		return &raftlog.Effects{Apply: []raftlog.Entry{{Index: index}}}
+	}
+
+	for reset, violations := range map[uint64]int{7: 1, 8: 0} {
+		h := newHistory()
+		process := &processHistory{replicas: map[raftlog.ReplicaID]*replicaHistory{}}
+		h.step(process, open(7), &raftlog.Status{Applied: 4, NeedsSnapshot: true}, apply(5))
+		h.step(process, open(reset), &raftlog.Status{Applied: 8}, apply(9))
+		require.Len(t, h.violations(), violations)
+	}
+}
