@@ -183,7 +183,8 @@ func (e *NoMemberError) Unwrap() error { return ErrRefused }
 type ClusterVersionError = metastore.ClusterVersionError
 
 // DiskFullError rejects records and new topics because the leader's disk has only Left bytes
-// available, less than its Reserve. The outcome is Retry.
+// available, less than its Reserve. It also rejects records for which no majority of the partition's
+// replicas has space, and both fields are then 0. The outcome is Retry.
 //
 // A write returns it after Config.CallTimeout or at its deadline, if leadership could not move. The
 // outcome is Unknown instead if an attempt had no response by then.

@@ -9,7 +9,8 @@ import (
 	"github.com/stelelog/stele/internal/shortage"
 )
 
-// DiskFullError rejects a proposal because the leader's free disk space is below the reserve.
+// DiskFullError rejects a proposal because the leader's free disk space is below the reserve, or
+// because too few followers have space to commit it. In the second case both fields are 0.
 // The proposal had no effect, and the error matches ErrRetry.
 type DiskFullError struct {
 	Left    int64 // bytes that the node can still write
@@ -17,6 +18,9 @@ type DiskFullError struct {
 }
 
 func (e *DiskFullError) Error() string {
+	if *e == (DiskFullError{}) {
+		return "raftlog: the disk is full on a follower that is needed for a majority"
+	}
 	return fmt.Sprintf(shortage.DiskFullFormat, e.Left, e.Reserve)
 }
 
@@ -81,7 +85,8 @@ func (h *Host) spaceForAppends() (refuses bool, room int64) {
 // GroupOptions.Essential allows, and transfer leadership to a voter with free space if there is
 // one. Reads and elections continue. Followers accept appends until three eighths of the
 // reserve are left (a quarter for metadata and small entries), and resume when space is freed.
-// These fractions refer to [storage.Store.BackedReserve].
+// These fractions refer to [storage.Store.BackedReserve]. With Config.Sleep, the leaders on other
+// nodes learn how much space is left, and reject the proposals that no quorum has space for.
 func (h *Host) SetDiskFull(full *DiskFullError) {
 	last := h.full.Swap(full)
 	h.admitted.Store(0)

@@ -158,6 +158,7 @@
 //	reserve (SetDiskFull)      leadership to a voter with free space
 //	below 3/8 of the reserve   followers drop appends instead of failing, and leaders
 //	                           back off until there is space
+//	no quorum has space        leaders reject all but small essential proposals
 //	the store waits for        as for a slow round
 //	descriptors or space
 //	another file operation is  the node transfers the leaderships that another voter

@@ -206,7 +206,8 @@ func (l *loop) holdsBack(g *Group, to ReplicaID, prev Index) bool {
 	return l.repeatsTooSoon(g, s, prev)
 }
 
-// maySend reports whether m may be sent now, and if so records it as sent.
+// maySend reports whether m may be sent now, and if so records it as sent. It may shorten an append
+// to a follower whose disk is full.
 func (l *loop) maySend(g *Group, m *pb.Message) bool {
 	if m.GetType() != pb.MsgApp || len(m.GetEntries()) == 0 {
 		return true
@@ -224,9 +225,13 @@ func (l *loop) maySend(g *Group, m *pb.Message) bool {
 	if l.repeatsTooSoon(g, s, prev) {
 		return false
 	}
-	if k := l.limitOf(g, to); k != nil && size > smallAppend && !k.take(int64(size)) {
-		s.needs = size
-		return false
+	if k := l.limitOf(g, to); k != nil && !k.take(int64(size)) {
+		entries := l.entriesForFullDisk(g, m.GetEntries())
+		if len(entries) == 0 {
+			s.needs = size
+			return false
+		}
+		m.Entries = entries
 	}
 
 	cfg := &l.h.cfg

@@ -137,7 +137,7 @@ func (g *Group) submit(p *proposal) {
 	data := p.data
 	size := int64(len(data) + proposalOverhead)
 	p.err = checkSize(data)
-	if full := g.host.full.Load(); p.err == nil && full != nil && (g.essential == nil || !g.essential(data)) {
+	if full := g.host.full.Load(); p.err == nil && full != nil && !g.isEssential(data) {
 		p.full = full
 	}
 

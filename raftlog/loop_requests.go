@@ -32,6 +32,8 @@ func (l *loop) propose(p *proposal) {
 		p.end(Proposal{Err: p.full})
 	case p.term != 0 && p.term != g.loop.core.hard.Term && g.loop.core.isLeader():
 		p.end(Proposal{Err: Retry(ErrLeadershipLost)})
+	case l.followersLackRoom(g, p.data):
+		p.end(Proposal{Err: &DiskFullError{}})
 	case g.loop.isStuck():
 		l.h.stats.overloads.Add(1)
 		p.end(Proposal{Err: Retry(ErrOverloaded)})
