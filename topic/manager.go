@@ -128,6 +128,7 @@ func Open(cfg Config) (*Manager, error) {
 		lifetime:  m.lifetime,
 		mover:     m.mover,
 		lostNodes: m.lostNodes,
+		report:    m.report,
 		outlook:   &m.outlook,
 		losses:    standing.Losses{},
 	}

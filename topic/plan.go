@@ -94,6 +94,7 @@ type planner struct {
 	parts      []planPartition        // by topic name, incarnation and index
 	inProgress int                    // moves that are not stuck
 	stuck      map[raftlog.NodeID]int // recent moves that got stuck, by destination
+	behind     map[replicaOn]bool     // see fallenBehind
 	staying    int                    // number of members that are not draining
 	unforced   []*planNode            // the members that drain without force or a replacement
 	evacuating bool                   // a move off a dead or draining node is planned, or in progress and not stuck

@@ -15,6 +15,7 @@ type planPolicy struct {
 	lost    []raftlog.NodeID              // dead nodes whose replicas are rebuilt
 	stuck   map[raftlog.NodeID]int        // recent moves that got stuck, by destination
 	disks   map[raftlog.NodeID]*move.Disk // of the members that have responded; nil if none is asked
+	behind  map[replicaOn]bool            // see fallenBehind; known only while a disk is full
 	leaders bool                          // even out the preferred leaders
 	delayed []raftlog.NodeID              // members that have failed repeatedly
 }
@@ -22,6 +23,7 @@ type planPolicy struct {
 // run plans up to limit moves, the most urgent first.
 func (p *planner) run(limit int, policy planPolicy) Plan {
 	p.stuck = policy.stuck
+	p.behind = policy.behind
 	p.noteDisks(policy.disks)
 	for _, id := range policy.lost {
 		p.node(id).lost = true

@@ -13,6 +13,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/internal/standing"
 	"github.com/stelelog/stele/internal/status"
@@ -27,9 +28,11 @@ type moveScheduler struct {
 	lifetime  context.Context
 	mover     *move.Mover
 	lostNodes func([]metastore.Member) ([]raftlog.NodeID, time.Duration)
+	report    func() status.Report            // of this node
 	outlook   *atomic.Pointer[status.Outlook] // of the last plan; nil unless this node leads the metadata
 
-	losses standing.Losses
+	losses       standing.Losses
+	noRoomInZone *problem.Tracker
 }
 
 const (
@@ -47,6 +50,9 @@ const (
 // run starts planned moves while this node leads the metadata. It plans after every
 // metadata change.
 func (s *moveScheduler) run() {
+	s.noRoomInZone = s.cfg.Problems.Track(problem.NoRoomInZone)
+	defer s.noRoomInZone.End()
+
 	var memo planMemo
 	clock.Loop(s.lifetime, s.cfg.Clock, s.cfg.Meta.CaughtUp(), func() clock.Wake {
 		if clock.Sleep(s.lifetime, s.cfg.Clock, planAfter, nil) != nil {
@@ -62,6 +68,7 @@ func (s *moveScheduler) run() {
 		if leader != s.cfg.Node {
 			s.losses.Observe(members, lost, clock.System().Now()) // it may be the next leader
 			s.outlook.Store(nil)
+			s.noRoomInZone.End()
 			memo = planMemo{}
 			return wake
 		}
@@ -90,6 +97,7 @@ func (s *moveScheduler) plan(memo *planMemo) error {
 	if now := clock.System().Now(); now.Sub(memo.awaited) >= disksEvery {
 		memo.awaited = now
 		s.measure(memo, disksWait)
+		s.measureLag(memo)
 	} else if s.lacksDisk(memo) {
 		s.measure(memo, disksWaitBeforeMove)
 	}
@@ -159,6 +167,39 @@ func (s *moveScheduler) measure(memo *planMemo, timeout time.Duration) {
 	memo.measured = clock.System().Now()
 }
 
+// measureLag updates which replicas have fallen behind. That matters only while a disk is full.
+func (s *moveScheduler) measureLag(memo *planMemo) {
+	var live []status.Member
+	var anyFull, anyZone bool
+	for _, m := range s.cfg.Meta.Members() {
+		if !m.Liveness.Down() {
+			live = append(live, status.Member{Member: m})
+			anyFull = anyFull || m.Liveness.Impairment == metastore.DiskFull
+			anyZone = anyZone || m.Zone != ""
+		}
+	}
+	if !anyFull || !anyZone || !s.usesDisks() {
+		memo.leaders = nil
+		memo.behind = nil
+		return
+	}
+
+	ctx, cancel := clock.WithTimeout(s.lifetime, s.cfg.Clock, disksWait)
+	defer cancel()
+	status.Source{Node: s.cfg.Node, Local: s.report, Call: s.cfg.Caller.Call}.Gather(ctx, live)
+
+	leaders := leaderReports{}
+	for _, m := range live {
+		for _, l := range m.Report.Leaders {
+			if l.Term >= leaders[l.Group].Term { // a deposed leader may not know it yet
+				leaders[l.Group] = l
+			}
+		}
+	}
+	memo.behind = fallenBehind(memo.leaders, leaders)
+	memo.leaders = leaders
+}
+
 // planMemo lets the planner skip topics that needed no move and have not changed.
 // Apart from load balance, whether a partition needs a move depends only on its
 // topic, the members and the policy.
@@ -172,6 +213,9 @@ type planMemo struct {
 	disks    map[raftlog.NodeID]*move.Disk
 	measured time.Time // monotonic
 	awaited  time.Time // monotonic; when the members last had disksWait to respond
+
+	leaders leaderReports // as of awaited
+	behind  map[replicaOn]bool
 }
 
 // planned returns the moves to start now or, once all moves have ended, the preferred leaders to change.
@@ -184,6 +228,7 @@ func (s *moveScheduler) planned(memo *planMemo) (moves []PlannedMove, leaders []
 		balance: !s.cfg.NoBalance,
 		stuck:   s.mover.StuckMoves(),
 		disks:   memo.disks,
+		behind:  memo.behind,
 		leaders: !s.cfg.NoHandBack && meta.ClusterVersion() >= since.LeaderBalance,
 	}
 	policy.lost, _ = s.lostNodes(members)
@@ -200,6 +245,12 @@ func (s *moveScheduler) planned(memo *planMemo) (moves []PlannedMove, leaders []
 	moves = p.run(metastore.MaxMoves, policy).Moves
 	outlook := p.outlook(policy)
 	s.outlook.Store(outlook)
+	if err := p.checkZones(policy); err != nil {
+		s.noRoomInZone.Fail(problem.Subject{}, err)
+	} else {
+		s.noRoomInZone.End()
+	}
+
 	if policy.leaders && len(moves)+p.inProgress == 0 {
 		leaders = p.balanceLeaders()
 	}

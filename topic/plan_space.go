@@ -148,7 +148,10 @@ func (p *planner) relieve(from pressure, limit int) (done bool) {
 		slices.SortStableFunc(sources, func(a, b *planNode) int {
 			return cmp.Or(cmp.Compare(b.pressure(), a.pressure()), cmp.Compare(a.disk.Capacity-a.bytes, b.disk.Capacity-b.bytes))
 		})
-		pp, to := p.relief(sources[0])
+		pp, to := p.relief(sources[0], p.mayRelieve)
+		if pp == nil && sources[0].pressure() == full {
+			pp, to = p.relief(sources[0], p.mayCrossZones)
+		}
 		if pp == nil || pp.busy {
 			done = done && pp == nil
 			sources = sources[1:]
@@ -159,9 +162,9 @@ func (p *planner) relieve(from pressure, limit int) (done bool) {
 	return false
 }
 
-// relief returns the largest replica that another node has room for, and that node, or nil. It returns
+// relief returns the largest replica that may move to a node with room, and that node, or nil. It returns
 // a busy partition if that is worth waiting for: small replicas that left in its place would come back.
-func (p *planner) relief(from *planNode) (best *planPartition, to *planNode) {
+func (p *planner) relief(from *planNode, may func(pp *planPartition, from, to *planNode) bool) (best *planPartition, to *planNode) {
 	worth := func(pp *planPartition) int64 {
 		if pp.busy {
 			return from.sizeOf(pp)/2 - 1
@@ -184,7 +187,7 @@ func (p *planner) relief(from *planNode) (best *planPartition, to *planNode) {
 
 		// Without the margin, two nodes at the same threshold would pass a replica back and forth.
 		fits := func(n *planNode) bool {
-			return pressureOf(n.disk, n.bytes+pp.bytes+margin(n.disk)) < from.pressure() && p.mayRelieve(pp, from, n)
+			return pressureOf(n.disk, n.bytes+pp.bytes+margin(n.disk)) < from.pressure() && may(pp, from, n)
 		}
 		if n := p.bestNode(pp, from, fits); n != nil {
 			best = pp

@@ -41,6 +41,7 @@ var drills = slices.Concat(
 	restoreDrills,
 	membershipDrills,
 	disposalDrills,
+	zoneDrills,
 	partitionDrills,
 	replicationDrills,
 	storageDrills,
