@@ -25,7 +25,7 @@ func (emptyMachine) Restore(io.Reader) error        { return nil }
 
 // postpone makes a queue of a new topic store a task, and returns the store's topic.
 func (f *fixture) postpone(c *client, name string) string {
-	f.create(name, stele.TopicConfig{})
+	f.create(name, stele.TopicConfig{Retention: stele.Retention{Bytes: 1 << 40}}) // with a size limit, all long delays are postponed
 	q, err := f.Node(0).CreateQueue(f.ctx, name, "q", stele.QueueConfig{DeleteFinished: true})
 	require.NoError(f.t, err)
 	require.Zero(f.t, c.produce(name, batchOf(valuesOf(1, 1)...)).code)

@@ -126,7 +126,7 @@ func TestCancelEndsARunningHandler(t *testing.T) {
 }
 
 func TestCancelsAndPausesSurviveABackup(t *testing.T) {
-	withNode(t, stele.TopicConfig{}, stele.QueueConfig{DeleteFinished: true}, func(f *fixture, _ *topictest.Cluster) {
+	withNode(t, stele.TopicConfig{Retention: sizeLimit}, stele.QueueConfig{DeleteFinished: true}, func(f *fixture, _ *topictest.Cluster) {
 		f.produce(0, numbered(0, 7)...)
 		messages := f.receive(5)
 		require.NoError(f, f.q.Snooze(f.ctx, 70*time.Second, messages[:2]...))

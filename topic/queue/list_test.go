@@ -50,7 +50,7 @@ func collect[T any](f *fixture, seq iter.Seq2[T, error]) (all []T) {
 }
 
 func TestJobsListsEveryStateWithoutLeasing(t *testing.T) {
-	withNode(t, stele.TopicConfig{Partitions: 2}, stele.QueueConfig{Visibility: time.Hour, DeadLetter: "dead", DeleteFinished: true}, func(f *fixture, _ *topictest.Cluster) {
+	withNode(t, stele.TopicConfig{Partitions: 2, Retention: sizeLimit}, stele.QueueConfig{Visibility: time.Hour, DeadLetter: "dead", DeleteFinished: true}, func(f *fixture, _ *topictest.Cluster) {
 		f.produce(0, numbered(0, 300)...)
 		m := f.receive(300)
 		require.NoError(f, f.q.Nack(f.ctx, 24*time.Hour, m[:290]...)) // these move to disk

@@ -27,7 +27,7 @@ func TestATaskPostponedDuringAnOutageOfTheStoreArrivesOnce(t *testing.T) {
 			opts := testcluster.Options{NoMetadataHashes: true}
 			testcluster.Run(t, opts, func(c *testcluster.Cluster) {
 				c.StartAll()
-				f := newFixture(c.T, c.Node(0), stele.TopicConfig{}, stele.QueueConfig{DeleteFinished: true})
+				f := newFixture(c.T, c.Node(0), stele.TopicConfig{Retention: sizeLimit}, stele.QueueConfig{DeleteFinished: true})
 				f.produce(0, numbered(0, 3)...)
 				f.postpone(1, 80*time.Second)
 				f.postpone(1, 100*time.Second)
@@ -66,7 +66,7 @@ func (f *fixture) keepFailing(delay, limit time.Duration) (other *stele.QueueMes
 
 func TestAFailingTaskDoesNotBlockALargePostponedOne(t *testing.T) {
 	for _, delay := range []time.Duration{0, 5 * time.Second} {
-		withNode(t, stele.TopicConfig{}, stele.QueueConfig{DeleteFinished: true}, func(f *fixture, _ *topictest.Cluster) {
+		withNode(t, stele.TopicConfig{Retention: sizeLimit}, stele.QueueConfig{DeleteFinished: true}, func(f *fixture, _ *topictest.Cluster) {
 			f.produce(0, stele.Record{Value: []byte("small")}, stele.Record{Value: make([]byte, 200<<10)})
 			for i := range 7 {
 				f.ok(f.node.CreateQueue(f.ctx, "tasks", fmt.Sprint("other", i), stele.QueueConfig{Start: stele.FromEnd()}))
@@ -118,7 +118,7 @@ func TestARepeatedCallDoesNotMistakeAPostponedTaskForASettledOne(t *testing.T) {
 		virtual.Test(t, func(t *testing.T) {
 			c, network := feature.Start(t, 1).Cluster, new(losesNext)
 			client := c.Connect(func(cfg *stele.ClientConfig) { network.Transport, cfg.Transport = cfg.Transport, network })
-			f := newFixture(t, client, stele.TopicConfig{}, stele.QueueConfig{DeleteFinished: true, Visibility: time.Second, DeadLetter: "dead"})
+			f := newFixture(t, client, stele.TopicConfig{Retention: sizeLimit}, stele.QueueConfig{DeleteFinished: true, Visibility: time.Second, DeadLetter: "dead"})
 			f.produce(0, numbered(0, 2)...)
 			late := f.receive(2)
 			time.Sleep(2 * time.Second)

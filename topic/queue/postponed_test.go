@@ -141,7 +141,7 @@ func TestPostponedTasksSurviveLeaderChanges(t *testing.T) {
 }
 
 func TestReplayAndDeletionOfPostponedTasks(t *testing.T) {
-	withNode(t, stele.TopicConfig{}, stele.QueueConfig{}, func(f *fixture, _ *topictest.Cluster) {
+	withNode(t, stele.TopicConfig{Retention: sizeLimit}, stele.QueueConfig{}, func(f *fixture, _ *topictest.Cluster) {
 		const n, delay = 4200, 70 * time.Second
 		f.produce(0, numbered(0, n)...)
 		f.postpone(n, 3*time.Second)
@@ -176,7 +176,7 @@ func TestReplayAndDeletionOfPostponedTasks(t *testing.T) {
 }
 
 func TestLargeAndLostPostponedTasks(t *testing.T) {
-	withNode(t, stele.TopicConfig{}, stele.QueueConfig{DeleteFinished: true}, func(f *fixture, _ *topictest.Cluster) {
+	withNode(t, stele.TopicConfig{Retention: sizeLimit}, stele.QueueConfig{DeleteFinished: true}, func(f *fixture, _ *topictest.Cluster) {
 		large := stele.Record{Value: make([]byte, 250<<10)}
 		f.produce(0, append(slices.Repeat([]stele.Record{large}, 8), stele.Record{Value: make([]byte, 300<<10)})...)
 		f.postpone(9, 65*time.Second)
@@ -193,7 +193,7 @@ func TestLargeAndLostPostponedTasks(t *testing.T) {
 }
 
 func TestBackupHasPostponedTasks(t *testing.T) {
-	withNode(t, stele.TopicConfig{Partitions: 2}, stele.QueueConfig{DeleteFinished: true}, func(f *fixture, _ *topictest.Cluster) {
+	withNode(t, stele.TopicConfig{Partitions: 2, Retention: sizeLimit}, stele.QueueConfig{DeleteFinished: true}, func(f *fixture, _ *topictest.Cluster) {
 		const n = 50
 		var chain bytes.Buffer
 		var since backup.Cursor
@@ -238,7 +238,7 @@ func TestTheStoreOfPostponedTasksFollowsItsTopic(t *testing.T) {
 		c := topictest.Start(t, 1, func(cfg *stele.Config) {
 			cfg.Tick, cfg.Events = 100*time.Millisecond, stele.Events{TopicCreated: note, TopicDeleted: note}
 		})
-		f := newFixture(t, c.Node(0), stele.TopicConfig{}, stele.QueueConfig{DeleteFinished: true})
+		f := newFixture(t, c.Node(0), stele.TopicConfig{Retention: sizeLimit}, stele.QueueConfig{DeleteFinished: true})
 		f.produce(0, numbered(0, 1)...)
 		f.postpone(1, time.Hour)
 		f.awaitStart(1)
@@ -269,7 +269,7 @@ func TestTheStoreOfPostponedTasksFollowsItsTopic(t *testing.T) {
 func TestPostponedTasksSurviveAForcedRecovery(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{NoMetadataHashes: true}, func(c *testcluster.Cluster) {
 		c.StartAll()
-		f := newFixture(c.T, c.Node(1), stele.TopicConfig{}, stele.QueueConfig{DeleteFinished: true})
+		f := newFixture(c.T, c.Node(1), stele.TopicConfig{Retention: sizeLimit}, stele.QueueConfig{DeleteFinished: true})
 		add := func(from, n int) {
 			f.produce(0, numbered(from, n)...)
 			f.postpone(n, 100*time.Second)

@@ -25,7 +25,7 @@ import (
 const (
 	// A queue parks the records that are over shortDelay from their time if it has
 	// crowdedDelayed delayed ones. Otherwise it parks those that are over longDelay from
-	// it or have been failing for that long, if they would keep finished records from being deleted.
+	// it or have been failing for that long, if that frees enough of the log; see server_unpin.go.
 	crowdedDelayed                   = queuestate.MaxUnsettled / 2
 	shortDelay     queuestate.Millis = 100
 	longDelay      queuestate.Millis = 60_000
@@ -55,6 +55,7 @@ type parker struct {
 	warned time.Time      // monotonic
 
 	queues map[queuestate.Token]*parkNotes
+	pins   pinCosts
 
 	trim, trimmed []byte    // the next command, and the last that succeeded
 	trimAt        time.Time // monotonic
@@ -96,32 +97,36 @@ func needsParker(st *queuestate.State, q *queuestate.Queue) bool {
 	return delayed+parking > 0 || q.Shelf.Due(st.Now) || q.Retrying()
 }
 
-// planParking decides what to do for q. deletes says whether the topic deletes finished records.
-func planParking(st *queuestate.State, q *queuestate.Queue, notes *parkNotes, deletes bool) parkPlan {
+// planParking decides what to do for q. unpin is the result of unpinBelow.
+func planParking(st *queuestate.State, q *queuestate.Queue, notes *parkNotes, unpin storage.Offset) parkPlan {
 	ready, delayed, parking := q.Waiting()
 	plan := parkPlan{queue: q.ID, parking: parking > 0}
-	crowded := false
+	manyReturned := false
 
 	if q.Shelf.Due(st.Now) {
 		var tasks, bytes int
-		if tasks, bytes, crowded = st.Capacity(q); ready <= maxReturned/2 && tasks > 0 {
+		if tasks, bytes, manyReturned = st.Capacity(q); ready <= maxReturned/2 && tasks > 0 {
 			plan.query = postponed.Query{Shelf: q.Shelf, Now: st.Now, Tasks: min(tasks, maxReturned-ready), Bytes: bytes}
 		}
 	}
 
-	if deletes {
-		plan.leaving = slices.DeleteFunc(q.Pinning(notes.old), func(o storage.Offset) bool { return notes.tooLarge[o] })
+	if unpin > 0 {
+		plan.leaving = slices.DeleteFunc(q.Pinning(min(notes.old, unpin)), func(o storage.Offset) bool { return notes.tooLarge[o] })
 	}
 	if notes.blocked { // a large task returns only to a queue that has no other from the store
 		plan.leaving = append(plan.leaving, q.Returned()...)
 		slices.Sort(plan.leaving)
 	}
 
-	if crowded = crowded || delayed >= crowdedDelayed; crowded || deletes || notes.blocked {
-		plan.delayed = slices.DeleteFunc(q.Delayed(st.Now+shortDelay), func(t queuestate.Task) bool {
-			_, leaving := slices.BinarySearch(plan.leaving, t.Offset)
-			return notes.tooLarge[t.Offset] || !(crowded || leaving || (deletes && t.Due > st.Now+longDelay))
-		})
+	crowded := delayed >= crowdedDelayed
+	stays := func(t queuestate.Task) bool {
+		_, leaving := slices.BinarySearch(plan.leaving, t.Offset)
+		makesRoom := crowded || (manyReturned && t.Body != "")
+		waitsLong := t.Offset < unpin && t.Due > st.Now+longDelay
+		return notes.tooLarge[t.Offset] || !(makesRoom || leaving || waitsLong)
+	}
+	if crowded || manyReturned || unpin > 0 || notes.blocked {
+		plan.delayed = slices.DeleteFunc(q.Delayed(st.Now+shortDelay), stays)
 	}
 	return plan
 }
@@ -171,12 +176,14 @@ func (p *parker) pass(ctx context.Context) (worked bool, failed error) {
 		return false, err
 	}
 
+	p.findAged(t.Config.Retention.Age)
+
 	var plans []parkPlan
 	known := p.queues
 	leaving := map[queuestate.Token][]storage.Offset{}
 	p.queues = map[queuestate.Token]*parkNotes{}
 	p.view(func(st *queuestate.State) {
-		deletes := t.Config.Retention.Age > 0 || slices.ContainsFunc(st.Queues, func(q *queuestate.Queue) bool { return q.DeleteFinished })
+		unpin := p.pins.unpinBelow(st, t.Config.Retention)
 		for _, q := range st.Queues {
 			notes := known[q.ID]
 			if notes == nil {
@@ -186,7 +193,7 @@ func (p *parker) pass(ctx context.Context) (worked bool, failed error) {
 			notes.update(st, q)
 
 			if needsParker(st, q) {
-				plan := planParking(st, q, notes, deletes)
+				plan := planParking(st, q, notes, unpin)
 				plans = append(plans, plan)
 				leaving[q.ID] = plan.leaving
 			}
@@ -312,6 +319,9 @@ func (p *parker) resume(ctx context.Context, plan parkPlan) (bool, error) {
 	if len(tasks) == 0 && next == query.Shelf.Next {
 		return false, nil
 	}
+
+	_, end, _ := p.leader.Bounds() // an end of 0 parks nothing
+	p.pins.noteCopies(tasks, end)
 	return true, p.submit(ctx, queuestate.Op{
 		Kind:  queuestate.Resume,
 		Queue: plan.queue,

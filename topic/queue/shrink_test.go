@@ -14,7 +14,7 @@ func TestTheStoreOfPostponedTasksLetsAClusterShrink(t *testing.T) {
 	for name, founders := range map[string]int{"by SetReplicas": 3, "with a topic that grew with the cluster": 1} {
 		t.Run(name, func(t *testing.T) {
 			feature.Run(t, founders, func(c *feature.Fixture) {
-				f := newFixture(c.TB, c.Node(0), stele.TopicConfig{}, stele.QueueConfig{DeleteFinished: true})
+				f := newFixture(c.TB, c.Node(0), stele.TopicConfig{Retention: sizeLimit}, stele.QueueConfig{DeleteFinished: true})
 				require.NoError(f, f.node.DeleteTopic(f.ctx, "dead"))
 				for c.Len() < 3 {
 					c.Add()

@@ -324,6 +324,7 @@ func TestLimitFitsDeadLettersAndChildTopics(t *testing.T) {
 func TestLimitFitsPostponedJobs(t *testing.T) {
 	longtest.Skip(t)
 	runLimited(t, mib, func(f *limited) {
+		f.OK(f.Current().SetRetention(f.Ctx, "t", stele.Retention{Bytes: 1 << 40})) // with a size limit, all long delays are postponed
 		q := must(f.Current().CreateQueue(f.Ctx, "t", "q", stele.QueueConfig{DeleteFinished: true}))
 		jobs := f.many(3 * mib)
 		f.Write("t", 0, jobs...)

@@ -136,7 +136,8 @@ func (e *erasure) plant() (remove func()) {
 	ctx, node, aged := e.T.Context(), e.Node(0), stele.Retention{Age: erasureAge}
 	for name, cfg := range map[string]stele.TopicConfig{
 		"aged": {Retention: aged}, "compacted": {Compact: true}, "both": {Compact: true, Retention: aged},
-		"trimmed": {}, "deleted": {}, "jobs": {}, "kept": {},
+		"trimmed": {}, "deleted": {}, "kept": {},
+		"jobs": {Retention: stele.Retention{Bytes: 1 << 40}}, // with a size limit, all long delays are postponed
 	} {
 		cfg.Partitions = 1
 		e.ok(node.CreateTopic(ctx, name, cfg))

@@ -32,7 +32,7 @@ func newControlsWorkload(r *trial) workload {
 }
 
 func (w *controlsWorkload) topics() []workloadTopic {
-	return []workloadTopic{{w.topic, stele.TopicConfig{Partitions: 2}}}
+	return []workloadTopic{{w.topic, stele.TopicConfig{Partitions: 2, Retention: stele.Retention{Bytes: 1 << 40}}}} // with a size limit, all long delays are postponed
 }
 
 func (w *controlsWorkload) prepare(ctx context.Context, n *stele.Node) error {

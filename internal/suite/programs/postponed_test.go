@@ -31,7 +31,7 @@ func newPostponedWorkload(r *trial) workload {
 }
 
 func (w *postponedWorkload) topics() []workloadTopic {
-	return []workloadTopic{{w.topic, stele.TopicConfig{Partitions: 2}}}
+	return []workloadTopic{{w.topic, stele.TopicConfig{Partitions: 2, Retention: stele.Retention{Bytes: 1 << 40}}}} // with a size limit, all long delays are postponed
 }
 
 func (w *postponedWorkload) prepare(ctx context.Context, n *stele.Node) error {

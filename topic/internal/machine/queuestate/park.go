@@ -104,6 +104,11 @@ func (q *Queue) Pinning(below storage.Offset) []storage.Offset {
 	return q.offsets(func(r *record) bool { return r.offset < below && r.repeated() && r.body == "" })
 }
 
+// InLog returns the records that were delivered and are still needed in the log.
+func (q *Queue) InLog() []storage.Offset {
+	return q.offsets(func(r *record) bool { return r.body == "" })
+}
+
 // Returned returns the records that have returned from disk.
 func (q *Queue) Returned() []storage.Offset {
 	return q.offsets(func(r *record) bool { return r.body != "" })

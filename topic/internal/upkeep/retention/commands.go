@@ -16,9 +16,30 @@ import (
 const (
 	// minCommandBytes is the limit on commands if Retention.Bytes is lower.
 	minCommandBytes = 64 << 20
+	// minSpentBytes is the size from which segments without records are worth a trim of their own. It
+	// is below the default size of a segment, so that one is enough.
+	minSpentBytes = 32 << 20
 	// scanPerPass bounds what one retention pass reads, in bytes.
 	scanPerPass = 512 << 20
 )
+
+// spentSegments returns how many leading segments of a partition with queues can be removed although no
+// record may go with them. Postponed jobs return in commands, so their retries fill such segments.
+func spentSegments(part Partition, segments []storage.SegmentInfo) int {
+	n := segmentsBelow(segments, part.Start())
+	var bytes int64
+	for _, s := range segments[:n] {
+		bytes += s.Bytes
+	}
+	if bytes < minSpentBytes {
+		return 0
+	}
+
+	if _, hasQueues, _ := part.Queues(); !hasQueues { // after an error, the next pass asks again
+		return 0
+	}
+	return n
+}
 
 // A commandSize is the size of the commands in a segment before an entry.
 type commandSize struct {

@@ -225,11 +225,8 @@ func (rt *Retainer) entriesDue(part Partition, keep metastore.Retention, p *rete
 	}
 
 	// Once a compaction pass has written the start of the log, only the compactor may trim it.
-	compacted, survivors := part.Compaction()
-	hasExpired := func() bool {
-		return (compacted && part.Start() > 0) || part.Start() > part.Replica().Group.Log().StartOffset()
-	}
-	if p.full && !survivors && (!keep.IsZero() || hasExpired()) {
+	_, survivors := part.Compaction()
+	if p.full && !survivors && (!keep.IsZero() || part.Start() > 0) {
 		start, doubt, err := rt.due(part, keep, p)
 		why = cmp.Or(doubt, why)
 		oversized = doubt != ""
@@ -252,7 +249,7 @@ func (rt *Retainer) due(part Partition, keep metastore.Retention, p *retentionPa
 	}
 
 	n, why := rt.overBytes(part, segments, keep.Bytes, p)
-	n = max(n, expiredSegments(segments, part.Start()))
+	n = max(n, expiredSegments(segments, part.Start()), spentSegments(part, segments))
 	if compacted, _ := part.Compaction(); compacted && part.Start() > 0 {
 		for n+1 < len(segments) && segments[n+1].Offset == segments[n].Offset { // segments of compacted records that have expired
 			n++
