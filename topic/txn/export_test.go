@@ -6,6 +6,9 @@ import (
 	"github.com/stelelog/stele/topic/internal/machine/txnstate"
 )
 
+// MaxMembers bounds the transactions of one commit.
+const MaxMembers = maxMembers
+
 // A Place is where a transaction was committed.
 type Place struct {
 	Home    ext.Partition

@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/stelelog/stele"
@@ -96,14 +97,27 @@ func TestConcurrentTransactionsShareEntries(t *testing.T) {
 		f.OK(p.write(f.Ctx, "b", 0, feature.Words("first")...))
 		time.Sleep(time.Second) // for the coordinators' elections
 		p.places = nil
-		f.crowd(p, 256, 4, func() {})
-		homes, sessions, entries := p.count()
-		t.Logf("%d coordinators, %d sessions, %d entries", homes, sessions, entries)
+
+		// Commits take no virtual time, so only the scheduler would decide how many transactions arrive during one.
+		const callers = 256
+		write := func() {
+			_, err := p.write(f.Ctx, "a", 0, feature.Words("x")...)
+			assert.NoError(t, err)
+		}
+		p.together(slices.Repeat([]func(){write}, callers)...)
+		_, _, entries := p.count()
+		f.Equal(callers/txn.MaxMembers, entries)
+
+		f.Until("the records have arrived", func() bool { return len(f.Read("a")) == callers })
+		homes, sessions, _ := p.count()
 		f.Equal([]int{1, 1}, []int{homes, sessions}, "commits that are not late share their deliveries")
-		f.Less(entries, 256*4/8)
 		_, leads := f.Current().Internals().Topics.Internals().Leads(p.places[0].Home)
 		f.True(leads)
 	})
+}
+
+func TestConcurrentTransactionsArriveOnceAndWhole(t *testing.T) {
+	run(t, 3, func(f *fixture) { f.crowd(f.pool(), 256, 4, func() {}) })
 }
 
 func TestTransactionsShareNothingBeforeVersion7(t *testing.T) {
