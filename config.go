@@ -301,7 +301,8 @@ type Config struct {
 	IngressBytes int64
 	// DiskStallTimeout is how long a journal write and sync may take before the node considers
 	// its disk stalled and transfers its leaderships. It should exceed the slowest sync of a
-	// healthy disk. Default 2 s, 100 ms to 1 h.
+	// healthy disk. A slow disk with many megabytes to write gets up to four times as long, so that
+	// overload causes no elections. Default 2 s, 100 ms to 1 h.
 	DiskStallTimeout time.Duration
 	// DeleteGrace is the grace period of DeleteTopic calls on this node that do not use
 	// [WithGrace]. During that time, [Node.UndeleteTopic] can restore the topic. The range is 1

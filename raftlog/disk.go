@@ -106,6 +106,9 @@ func (h *Host) Stalled() time.Duration { return time.Duration(h.stalled.Load()) 
 // run in the background, so they get more time, but a new leader must serve within 15 s.
 const minFileStall = 8 * time.Second
 
+// maxBusyTimeouts bounds the time that a backlog can explain, as a multiple of Config.StallTimeout.
+const maxBusyTimeouts = 4
+
 // watchDisk detects disk stalls on each tick. It counts ticks instead of elapsed time, so
 // that a paused process does not mistake the pause for a stall.
 func (l *loop) watchDisk() {
@@ -124,10 +127,17 @@ func (l *loop) watchDisk() {
 }
 
 // journalStall returns how long the node has been unable to acknowledge entries, or 0 if that is
-// less than Config.StallTimeout.
+// less than Config.StallTimeout or than the disk's backlog explains.
 func (l *loop) journalStall() time.Duration {
 	late := time.Duration(max(l.journal.writingTicks, l.prewriteTicks(), l.shortageTicks)) * l.h.cfg.Tick
 	if late < l.h.cfg.StallTimeout {
+		return 0
+	}
+
+	// A disk that works off a backlog is busy, not stalled. The other replicas have the same to write, so moving
+	// the leaderships would only add elections to the overload. A stall that has begun lasts until the write ends.
+	patience := min(l.h.cfg.Store.Internals().Backlog(), maxBusyTimeouts*l.h.cfg.StallTimeout)
+	if late < patience && l.disk != DiskStalled && l.shortageTicks == 0 {
 		return 0
 	}
 	return late

@@ -180,6 +180,9 @@
 // milliseconds per sync stays below StallTimeout and moves no leadership. A false alarm
 // costs one transfer per leadership.
 //
+// A disk with so many bytes to write that it needs longer than StallTimeout gets that time, up to
+// four times StallTimeout. The estimate assumes half of its recent rate, and at least 2 MiB/s.
+//
 // # Stalled replication
 //
 // A network may lose appends and still carry heartbeats. A follower that responds, waits

@@ -16,12 +16,17 @@ import (
 // slowDiskRate is the throughput, in bytes per second, down to which a disk counts as advancing.
 const slowDiskRate = 2 << 20
 
+// rateMemory is the time over which a disk's throughput is averaged.
+const rateMemory = 5 * time.Second
+
 // An Op is a file operation in progress.
 type Op struct {
 	Name  string // such as "write"
 	Path  string
 	Bytes int64 // that it may have to transfer
 	Age   time.Duration
+
+	backlog time.Duration // the longest that the disk has had during the operation; see Watch.Backlog
 }
 
 // Late returns the part of the operation's age that its size does not explain. It can be negative.
@@ -31,9 +36,10 @@ func (o Op) Late() time.Duration {
 
 // A Watch holds the operations in progress. The zero value is ready, and it is safe for concurrent use.
 type Watch struct {
-	mu   sync.Mutex
-	ops  []Op // by Slot; as many as have run at once
-	free []Slot
+	mu     sync.Mutex
+	ops    []Op // by Slot; as many as have run at once
+	free   []Slot
+	synced float64 // bytes of the syncs that ended within about rateMemory
 }
 
 // A Disk is a file system with the Watch on its operations.
@@ -68,6 +74,10 @@ func (w *Watch) Begin(name, path string, bytes int64) Slot {
 func (w *Watch) End(slot Slot) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
+	if w.ops[slot].Name == "sync" {
+		w.synced += float64(w.ops[slot].Bytes)
+	}
 	w.ops[slot] = Op{}
 	w.free = append(w.free, slot)
 }
@@ -76,11 +86,36 @@ func (w *Watch) End(slot Slot) {
 func (w *Watch) Advance(d time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for i := range w.ops {
-		if w.ops[i].Name != "" {
-			w.ops[i].Age += d
+
+	var pending int64
+	for _, op := range w.ops {
+		if op.Name == "sync" || op.Name == "write" {
+			pending += op.Bytes
 		}
 	}
+
+	// Half of the recent rate leaves a margin for the work that arrives meanwhile.
+	w.synced *= max(1-d.Seconds()/rateMemory.Seconds(), 0)
+	rate := max(w.synced/rateMemory.Seconds()/2, slowDiskRate)
+	backlog := time.Duration(float64(pending) / rate * float64(time.Second))
+
+	for i := range w.ops {
+		if op := &w.ops[i]; op.Name != "" {
+			op.Age += d
+			op.backlog = max(op.backlog, backlog)
+		}
+	}
+}
+
+// Backlog returns how long a working disk may need for the writes and syncs that the operations in progress have
+// shared it with. It is short on a disk that has little to do, and on one that has lately been fast.
+func (w *Watch) Backlog() (longest time.Duration) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, op := range w.ops {
+		longest = max(longest, op.backlog)
+	}
+	return longest
 }
 
 // Slowest returns the operation that is late by the most, or the zero Op if none is late.
