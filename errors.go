@@ -151,7 +151,8 @@ var ErrPartitionLost = topic.ErrLost
 // ErrUnavailable reports that the node's metadata has not caught up yet. The outcome is Retry.
 var ErrUnavailable = metastore.ErrUnavailable
 
-// ErrOverloaded reports that too many bytes are waiting for a quorum. The outcome is Retry.
+// ErrOverloaded reports that too many bytes are waiting for a quorum, or that a write was not sent
+// before its deadline because other writes took all capacity. The outcome is Retry.
 var ErrOverloaded = topic.ErrOverloaded
 
 // ErrLocked reports that another Node, in this or another process, has locked the data

@@ -41,8 +41,8 @@ var (
 	// ErrUnknownProducer rejects a batch whose producer the partition may have evicted, after
 	// 24 idle hours or 10,000 other producers.
 	ErrUnknownProducer = record.ErrUnknownProducer
-	// ErrOverloaded rejects records because too many of the partition's bytes await a quorum.
-	// It matches raftlog.ErrOverloaded.
+	// ErrOverloaded rejects records because too many of the partition's bytes await a quorum, or
+	// because other writes took all capacity until their deadline. It matches raftlog.ErrOverloaded.
 	ErrOverloaded = record.ErrOverloaded
 	// ErrPartitionClosed is returned by a local replica that has been closed.
 	ErrPartitionClosed = record.ErrPartitionClosed

@@ -54,6 +54,7 @@ func (h extHost) Env() ext.Env {
 		Rand:        c.Rand,
 		CallTimeout: c.CallTimeout,
 		Sender:      h.m.sender,
+		Overload:    h.m.producers.Overload(),
 		Admit:       h.m.admission(),
 		Propagator:  h.m.propagator,
 		Time:        h.m.time,

@@ -80,7 +80,8 @@ func (m *Manager) NewProducer(cfg ProducerConfig) (*Producer, error) {
 //
 // While four or more batches are in flight, those under 64 KiB wait and grow, for at most 0.5 ms per
 // batch in flight and 20 ms in all. Records without a key start at a random partition, and move on
-// after 16 KiB, or 256 KiB under sustained load.
+// after 16 KiB, or 256 KiB under sustained load. The bytes in flight to each node are limited to a
+// fraction of a second of its work, so batches are smaller on a thin link or a slow disk.
 type Producer producer.Producer
 
 // Produce appends records and returns their positions, in the same order. The records are then
@@ -102,6 +103,9 @@ type Producer producer.Producer
 // and ErrClosed. A *PartialError means that only some of the call's batches were appended. If
 // ctx ends, the error matches ctx.Err(). Its outcome is Retry if the records had not been sent,
 // and otherwise Unknown: they may still be appended.
+//
+// While calls keep missing their deadlines, only as many are sent as can finish in time. A call that
+// other calls keep waiting until ctx ends fails with ErrOverloaded and the outcome Retry.
 func (p *Producer) Produce(ctx context.Context, topic string, records ...Record) ([]Position, error) {
 	return (*producer.Producer)(p).Produce(ctx, topic, records...)
 }

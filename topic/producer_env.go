@@ -10,6 +10,7 @@ import (
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/local"
+	"github.com/stelelog/stele/topic/internal/overload"
 	"github.com/stelelog/stele/topic/internal/partition"
 	"github.com/stelelog/stele/topic/internal/producer"
 	"github.com/stelelog/stele/topic/internal/wire"
@@ -28,6 +29,7 @@ func (m *Manager) newProducers() *producer.Pool {
 		Trace:       m.trace,
 		Propagator:  m.propagator,
 		Problems:    c.Problems,
+		Overload:    overload.NewMonitor(c.Problems),
 		Stats:       &m.stats.Stats,
 		Builders:    &m.builders,
 		Admit:       m.admission(),

@@ -140,6 +140,7 @@ type Stats struct {
 	Conflicts          uint64 // conditional appends of this node's producers that were refused
 	Duplicates         uint64 // calls of ProduceOnce that found their message ID
 	DeduplicationFull  uint64 // calls of ProduceOnce that returned ErrDeduplicationFull
+	Shed               uint64 // writes that were not sent before their contexts ended, because of overload
 	Compactions        uint64 // compaction passes finished by this node's leaders
 	CompactionFailures uint64 // attempts that failed and will be retried
 	CompactionBytes    uint64 // bytes of surviving records that were copied
@@ -182,6 +183,7 @@ func (m *Manager) Stats() Stats {
 		Conflicts:          c.Conflicts.Load(),
 		Duplicates:         c.Duplicates.Load(),
 		DeduplicationFull:  c.DeduplicationFull.Load(),
+		Shed:               m.producers.Overload().Shed(),
 		Compactions:        m.compactor.Passes.Load(),
 		CompactionFailures: m.compactor.Failures.Load(),
 		CompactionBytes:    m.compactor.Copied.Load(),

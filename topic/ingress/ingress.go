@@ -67,6 +67,7 @@ type Service struct {
 	spool      *spool.Spool
 	dispatcher outbox.Dispatcher
 	gate       gate
+	limiters   limiters
 	opened     time.Time
 	start      func()
 	disposable bool // by the configuration
@@ -171,6 +172,13 @@ func (s *Service) accept(ctx context.Context, name string, partition *uint32, re
 
 	self, member := s.env.Meta.Member(s.env.Node)
 	disposable := s.disposable || self.Liveness.Disposable
+
+	ticket, err := s.limiterFor(name, targets[0], disposable).Admit(ctx)
+	if err != nil {
+		return Delivery{}, err
+	}
+	defer func() { ticket.Done(err) }()
+
 	w, err := s.admit(items, member && disposable)
 	if err != nil {
 		if errors.Is(err, ErrBacklogFull) {

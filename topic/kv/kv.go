@@ -281,7 +281,7 @@ func (s *Store) query(ctx context.Context, q kvstate.Request, stale bool) (kvsta
 }
 
 func (s *Store) propose(ctx context.Context, c kvstate.Command) (kvstate.Response, error) {
-	return s.decode(s.handle.Propose(ctx, c.Encode()))
+	return s.decode(s.handle.Offer(ctx, c.Encode()))
 }
 
 func (s *Store) decode(response []byte, err error) (kvstate.Response, error) {

@@ -28,8 +28,8 @@ var (
 	// ErrUnknownProducer rejects a batch whose producer the partition may have evicted, after
 	// 24 idle hours or 10,000 other producers.
 	ErrUnknownProducer = raftlog.Refused(errors.New("topic: unknown producer"))
-	// ErrOverloaded rejects records because too many of the partition's bytes await a quorum.
-	// It matches raftlog.ErrOverloaded.
+	// ErrOverloaded rejects records because too many of the partition's bytes await a quorum, or
+	// because other writes took all capacity until their deadline. It matches raftlog.ErrOverloaded.
 	ErrOverloaded = raftlog.Retry(fmt.Errorf("topic: the partition: %w", raftlog.ErrOverloaded))
 	// ErrPartitionClosed is returned by a local replica that has been closed.
 	ErrPartitionClosed = raftlog.Retry(errors.New("topic: the partition's replica is closed"))

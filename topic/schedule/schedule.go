@@ -277,7 +277,7 @@ func (it *Item) stored(t *metastore.Topic) schedulestate.Item {
 }
 
 func (s *Scheduler) propose(ctx context.Context, command []byte) (bool, error) {
-	result, err := s.store.Propose(ctx, command)
+	result, err := s.store.Offer(ctx, command)
 	if err != nil {
 		return false, err
 	}

@@ -6,6 +6,7 @@ import (
 	"runtime"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
@@ -16,6 +17,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/copystate"
 	"github.com/stelelog/stele/topic/internal/machine/txnstate"
+	"github.com/stelelog/stele/topic/internal/overload"
 )
 
 const (
@@ -46,6 +48,7 @@ type pool struct {
 	base      *Transactor // of its transactions; it has no session
 	sessions  sessions
 	shareWait shareWait
+	limiter   *overload.Limiter
 
 	calls   semaphore // calls of Transact
 	running semaphore // functions in progress, and commits that are not shared
@@ -63,6 +66,8 @@ type member struct {
 	batch     *commitBatch // nil while it is queued
 	sent      bool         // in a request that may commit it
 	withdrawn bool         // its caller no longer waits, so it is not sent again
+
+	metFullBacklog *atomic.Bool // that of its Tx
 }
 
 // A commitBatch holds the attempts that are committed by one request.
@@ -93,6 +98,7 @@ func (s *Service) Internals() access.Transactions[Tx] {
 
 func (s *Service) newPool() access.Pool[Tx] {
 	p := &pool{
+		limiter:  s.env.Overload.NewLimiter(s.env.Life, "the commit of transactions"),
 		calls:    make(semaphore, maxCalls),
 		running:  make(semaphore, maxRunning),
 		tries:    make(semaphore, maxTries),
@@ -110,6 +116,31 @@ func (p *pool) Transact(ctx context.Context, f func(context.Context, *Tx) error)
 		return err
 	}
 
+	ticket, err := p.limiter.Admit(ctx)
+	if err != nil {
+		return err
+	}
+
+	tx := p.base.Begin()
+	committed := false
+	defer func() { // f may panic
+		switch {
+		case committed:
+			ticket.Done(nil)
+		case ctx.Err() != nil && !tx.metFullBacklog.Load():
+			ticket.Done(ctx.Err())
+		default: // an unavailable topic must not make the transactions of other topics wait
+			ticket.Discard()
+		}
+	}()
+
+	err = p.run(ctx, tx, f)
+	committed = err == nil
+	return err
+}
+
+// run calls f and commits tx, within the pool's bounds.
+func (p *pool) run(ctx context.Context, tx *Tx, f func(context.Context, *Tx) error) error {
 	if err := p.calls.acquire(ctx); err != nil {
 		return err
 	}
@@ -119,7 +150,6 @@ func (p *pool) Transact(ctx context.Context, f func(context.Context, *Tx) error)
 		return err
 	}
 
-	tx := p.base.Begin()
 	running := true
 	defer func() {
 		tx.Abort()
@@ -156,6 +186,7 @@ func (p *pool) spawn(f func()) {
 
 // submit starts the attempt of tx.
 func (p *pool) submit(tx *Tx, a *attempt) {
+	a.metFullBacklog = &tx.metFullBacklog
 	if !p.shares(tx) {
 		alone := p.batchOfOne(a)
 		p.spawn(func() { p.finish(alone, p.send(alone, txnstate.OpCommit)) })
@@ -301,6 +332,8 @@ func (p *pool) tryCommit(b *commitBatch) result {
 // it tries the other coordinators, and finally waits for backlog space at one.
 func (p *pool) retryIfFull(b *commitBatch, r result) result {
 	full := func() bool { return errors.Is(r.err, ErrBacklogFull) }
+	b.members[0].metFullBacklog.Store(full())
+
 	for refusals := 1; full() && p.sessions.mayTryAnother(refusals); refusals++ {
 		r = p.tryCommit(b)
 	}

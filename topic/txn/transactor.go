@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/topic/group"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/txnstate"
+	"github.com/stelelog/stele/topic/internal/overload"
 	"github.com/stelelog/stele/topic/internal/request"
 )
 
@@ -37,7 +38,8 @@ type Transactor struct {
 	nonce       uint64 // shows that the session is this transactor's
 	lifetime    context.Context
 	endLifetime context.CancelFunc
-	pool        *pool // if not nil, it commits the transactions, and there is no session
+	pool        *pool             // if not nil, it commits the transactions, and there is no session
+	limiter     *overload.Limiter // of its commits; nil with a consumer or a pool
 
 	turn     chan struct{} // held until a commit is decided
 	sequence uint64        // guarded by turn
@@ -54,6 +56,11 @@ func (s *Service) NewTransactor(ctx context.Context, cfg Config) (_ *Transactor,
 	}
 	if err != nil {
 		return nil, fmt.Errorf("txn: open transactor: %w", err)
+	}
+
+	// A commit with offsets is never shed, because its records would only be processed again.
+	if cfg.Consumer == nil {
+		t.limiter = s.env.Overload.NewLimiter(t.lifetime, "the transactor")
 	}
 	return t, nil
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync/atomic"
 
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/permit"
@@ -30,6 +31,8 @@ type Tx struct {
 	output  *outbox.Buffer // nil once the transaction has ended
 	attempt *attempt       // nil unless a commit is in progress or decided
 	failure error          // why it was aborted
+
+	metFullBacklog atomic.Bool // a coordinator had no room for its output; set only by a pool
 }
 
 // An attempt is one commit request, repeated until the coordinator decides it.
@@ -157,10 +160,27 @@ func (tx *Tx) Commit(ctx context.Context) (err error) {
 		defer func() { request.AccountCommit(tx.t.service.env.Problems, output.Topic(), err) }()
 	}
 
-	if err := tx.commit(ctx); err != nil {
+	if err := tx.commitAdmitted(ctx); err != nil {
 		return fmt.Errorf("txn: commit: %w", err)
 	}
 	return nil
+}
+
+// commitAdmitted commits once the transactor's limiter allows it.
+func (tx *Tx) commitAdmitted(ctx context.Context) error {
+	// A repeated call must report the outcome of the first, which Retry would deny.
+	if tx.checkOpen() != nil {
+		return tx.commit(ctx)
+	}
+
+	ticket, err := tx.t.limiter.Admit(ctx)
+	if err != nil {
+		return err
+	}
+
+	err = tx.commit(ctx)
+	ticket.Done(err)
+	return err
 }
 
 func (tx *Tx) commit(ctx context.Context) error {

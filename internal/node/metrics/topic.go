@@ -34,6 +34,8 @@ var Topics = Table[topic.Stats]{
 	Counter("restored_records_total", "Records restored from quarantine.", func(s topic.Stats) uint64 { return s.Restored }),
 	Counter("removed_bytes_total", "Log bytes released by retention, compaction and DeleteRecords.",
 		func(s topic.Stats) uint64 { return s.Removed }),
+	Counter("writes_shed_total", "Writes that were not sent before their deadlines, because of overload.",
+		func(s topic.Stats) uint64 { return s.Shed }),
 	Counter("append_conflicts_total", "Conditional appends that were refused.", func(s topic.Stats) uint64 { return s.Conflicts }),
 	Counter("produce_duplicates_total", "Calls of ProduceOnce that found their message ID.",
 		func(s topic.Stats) uint64 { return s.Duplicates }),

@@ -89,7 +89,7 @@ func imports(t *testing.T, file string) (ours []string) {
 // topicLayers lists the packages of topic from the lowest layer up, relative to topic/internal. An
 // entry covers its sub-packages. A package may import its own layer and those before it.
 var topicLayers = [][]string{
-	{"wire", "../record", "../auth", "ext", "local", "admit", "send", "clustertime", "trace", "lineage", "setting"},
+	{"wire", "../record", "../auth", "ext", "local", "admit", "overload", "send", "clustertime", "trace", "lineage", "setting"},
 	{"machine"},
 	{"access"},
 	{"upkeep"},

@@ -34,6 +34,7 @@ var integration = []string{
 	"internal/suite/e2e",
 	"internal/suite/fleet",
 	"internal/suite/killtest",
+	"internal/suite/pressure",
 	"internal/suite/programs",
 	"internal/suite/release",
 	"internal/suite/sim",

@@ -50,6 +50,7 @@ var drills = slices.Concat(
 	restoredDrills,
 	rulesDrills,
 	workerDrills,
+	overloadDrills,
 	progressDrills,
 	unreportedDrills,
 	recurringDrills,

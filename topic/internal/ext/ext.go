@@ -29,6 +29,7 @@ import (
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/admit"
 	"github.com/stelelog/stele/topic/internal/clustertime"
+	"github.com/stelelog/stele/topic/internal/overload"
 	"github.com/stelelog/stele/topic/internal/send"
 	"github.com/stelelog/stele/topic/internal/trace"
 )
@@ -214,6 +215,8 @@ type Env struct {
 	Sender      *send.Sender // copies stored records to other partitions
 	Admit       admit.Rules  // checks the records of callers
 
+	// Overload creates the limiters of calls that may be shed.
+	Overload *overload.Monitor
 	// Propagator carries trace context through records. It may be nil.
 	Propagator *trace.Propagator
 	// Time is the cluster's time, for durations that outlive a call.

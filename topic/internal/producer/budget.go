@@ -1,8 +1,8 @@
 package producer
 
 import (
+	"container/list"
 	"context"
-	"slices"
 	"sync"
 
 	"github.com/stelelog/stele/internal/notify"
@@ -18,7 +18,7 @@ type budget struct {
 	mu   struct {
 		sync.Mutex
 		used    int
-		waiting []*claim // in order of arrival; the first exceeds the free space
+		waiting list.List // of *claim, in order of arrival; the first exceeds the free space
 		emptied notify.Signal
 	}
 }
@@ -34,7 +34,7 @@ func (b *budget) acquire(ctx, lifetime context.Context, n int) error {
 	b.mu.Lock()
 
 	// A request that fits still queues behind those that wait.
-	if len(b.mu.waiting) == 0 && b.fitsLocked(n) {
+	if b.mu.waiting.Len() == 0 && b.fitsLocked(n) {
 		b.mu.used += n
 		b.mu.Unlock()
 		return nil
@@ -47,7 +47,7 @@ func (b *budget) acquire(ctx, lifetime context.Context, n int) error {
 	}
 
 	c := &claim{n, make(chan struct{})}
-	b.mu.waiting = append(b.mu.waiting, c)
+	place := b.mu.waiting.PushBack(c)
 	b.mu.Unlock()
 
 	select {
@@ -55,10 +55,10 @@ func (b *budget) acquire(ctx, lifetime context.Context, n int) error {
 		return nil
 	case <-ctx.Done():
 		full.Err = ctx.Err()
-		b.leave(c)
+		b.leave(place)
 		return full
 	case <-lifetime.Done():
-		b.leave(c)
+		b.leave(place)
 		return raftlog.Retry(ext.Ended(lifetime))
 	}
 }
@@ -67,7 +67,7 @@ func (b *budget) acquire(ctx, lifetime context.Context, n int) error {
 func (b *budget) tryAcquire(n int) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if len(b.mu.waiting) > 0 || !b.fitsLocked(n) {
+	if b.mu.waiting.Len() > 0 || !b.fitsLocked(n) {
 		return false
 	}
 	b.mu.used += n
@@ -84,12 +84,12 @@ func (b *budget) overdraw(n int) {
 func (b *budget) fitsLocked(n int) bool { return b.mu.used == 0 || b.mu.used+n <= b.max }
 
 // leave withdraws a waiting request for space.
-func (b *budget) leave(c *claim) {
+func (b *budget) leave(place *list.Element) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if i := slices.Index(b.mu.waiting, c); i >= 0 {
-		b.mu.waiting = slices.Delete(b.mu.waiting, i, i+1)
-	} else { // it was granted meanwhile
+
+	b.mu.waiting.Remove(place)
+	if c := place.Value.(*claim); notify.Closed(c.granted) { // it was granted meanwhile
 		b.mu.used -= c.n
 	}
 	b.grantLocked()
@@ -103,12 +103,16 @@ func (b *budget) release(n int) {
 }
 
 func (b *budget) grantLocked() {
-	n := 0
-	for ; n < len(b.mu.waiting) && b.fitsLocked(b.mu.waiting[n].n); n++ {
-		b.mu.used += b.mu.waiting[n].n
-		close(b.mu.waiting[n].granted)
+	for b.mu.waiting.Len() > 0 {
+		c := b.mu.waiting.Front().Value.(*claim)
+		if !b.fitsLocked(c.n) {
+			break
+		}
+		b.mu.waiting.Remove(b.mu.waiting.Front())
+		b.mu.used += c.n
+		close(c.granted)
 	}
-	b.mu.waiting = slices.Delete(b.mu.waiting, 0, n)
+
 	if b.mu.used == 0 {
 		b.mu.emptied.Broadcast()
 	}

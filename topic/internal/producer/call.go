@@ -41,6 +41,8 @@ type call struct {
 	one   [1]record.Record             // the records, if there is only one and the caller has no slice
 	watch *watch                       // watches an async call's context; nil if that cannot end
 	mark  func()                       // if set, the call is a marker for Flush; called when earlier calls have ended
+
+	older, newer *call // its neighbors among the calls of its watch
 }
 
 type callState uint8
@@ -146,6 +148,7 @@ type pendingBatch struct {
 	timeouts  int       // remote attempts that got no response
 	ordinal   int       // position among the queue's batches
 	ticket    ticket    // its entry in the producer's count of batches; valid while inFlight
+	flight    *flight   // its share of a window; valid while inFlight
 	behind    bool      // when last sent, an earlier batch was in flight
 	synced    bool      // a leader has had it in its journal; only with AcksLeader
 

@@ -67,10 +67,41 @@ type watches struct {
 
 // A watch cancels the asynchronous calls of one context when it ends.
 type watch struct {
-	ctx   context.Context
-	done  <-chan struct{}
-	calls int // number whose results have not been delivered
-	stop  func() bool
+	ctx  context.Context
+	done <-chan struct{}
+	stop func() bool
+
+	// The calls whose results have not been delivered form a list, so that canceling them visits no other call.
+	oldest, newest *call
+}
+
+func (w *watch) add(c *call) {
+	c.watch = w
+	c.older = w.newest
+	if w.newest != nil {
+		w.newest.newer = c
+	} else {
+		w.oldest = c
+	}
+	w.newest = c
+}
+
+func (w *watch) remove(c *call) {
+	if c.older != nil {
+		c.older.newer = c.newer
+	} else {
+		w.oldest = c.newer
+	}
+
+	if c.newer != nil {
+		c.newer.older = c.older
+	} else {
+		w.newest = c.older
+	}
+
+	c.watch = nil
+	c.older = nil
+	c.newer = nil
 }
 
 // watchLocked arranges for c, which is about to be queued, to be canceled when ctx ends.
@@ -90,8 +121,7 @@ func (q *queue) watchLocked(ctx context.Context, done <-chan struct{}, c *call) 
 	if ws.idle == w {
 		ws.idle = nil
 	}
-	w.calls++
-	c.watch = w
+	w.add(c)
 }
 
 // unwatchLocked notes that a call has ended.
@@ -100,10 +130,9 @@ func (q *queue) unwatchLocked(c *call) {
 	if w == nil {
 		return
 	}
-	c.watch = nil
+	w.remove(c)
 	ws := &q.mu.watches
-	w.calls--
-	if w.calls > 0 || ws.by[w.done] != w { // its context has ended
+	if w.oldest != nil || ws.by[w.done] != w { // its context has ended
 		return
 	}
 
@@ -134,19 +163,10 @@ func (q *queue) cancelAll(w *watch) {
 		delete(ws.by, w.done)
 	}
 
+	// The calls stay in the list until unlock delivers their results.
 	var out []completion
-	for _, b := range q.mu.batches {
-		for _, c := range b.calls {
-			if c != nil && c.watch == w {
-				out = q.cancelLocked(out, w.ctx, c)
-			}
-		}
-	}
-	// Canceling a call only sets its slot to nil, so the iteration is safe.
-	for _, c := range q.mu.calls {
-		if c != nil && c.watch == w {
-			out = q.cancelLocked(out, w.ctx, c)
-		}
+	for c := w.oldest; c != nil; c = c.newer {
+		out = q.cancelLocked(out, w.ctx, c)
 	}
 	q.unlock(out)
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/admit"
 	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/local"
+	"github.com/stelelog/stele/topic/internal/overload"
 	"github.com/stelelog/stele/topic/internal/partition"
 	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/trace"
@@ -36,6 +37,7 @@ type Env struct {
 	Trace       request.Trace
 	Propagator  *trace.Propagator // may be nil
 	Problems    *problem.List     // may be nil
+	Overload    *overload.Monitor
 	Stats       *Stats
 	Builders    *batch.Builders
 	Admit       admit.Rules
@@ -117,6 +119,9 @@ func NewPool(env Env) *Pool {
 	pool.mu.producers = map[*Producer]bool{}
 	return pool
 }
+
+// Overload returns the node's monitor of shed calls, which all writers share.
+func (pool *Pool) Overload() *overload.Monitor { return pool.env.Overload }
 
 func (pool *Pool) all() []*Producer {
 	pool.mu.RLock()

@@ -398,13 +398,20 @@ func (p *Producer) reserve(ctx context.Context, size int) error {
 
 // send queues a blocking call, waits for its result and frees it.
 func (p *Producer) send(ctx context.Context, q *queue, c *call) (storage.Offset, error) {
+	ticket, err := q.limiter.Admit(ctx)
+	if err != nil {
+		c.free()
+		return record.NoOffset, request.Wrap(fmt.Sprintf("records for %v", q.at()), err)
+	}
+
 	e, hold, _ := p.sendAndHold(ctx, q, c)
 	hold.Release()
+	ticket.Done(served(e.err))
 	return e.base, e.err
 }
 
-// sendAndHold is like send, but leaves the caller in its cohort. led reports whether the leader was
-// local.
+// sendAndHold is like send, but leaves the caller in its cohort, and never sheds the call. led reports whether
+// the leader was local.
 func (p *Producer) sendAndHold(ctx context.Context, q *queue, c *call) (e result, hold Hold, led bool) {
 	c.blocks = true
 	if err := p.begin(ctx, q, c); err != nil {

@@ -8,8 +8,9 @@
 // The other files handle what leaves that path: remote leaders (remote.go), failures
 // (retry.go), cancellation (cancel.go), calls of several batches (split.go), asynchronous
 // results (callback.go) and message IDs (once.go). gate.go and cohort.go make small batches grow.
+// window.go limits the bytes in flight, and admission.go says which calls may be shed.
 //
-// Locks are taken in the order queue, gate or link, producer. Goroutines exist only while
+// Locks are taken in the order queue, then gate, link or window, then producer. Goroutines exist only while
 // they have work: a request to another node, a retry, a request for an identity, or a
 // partition's callbacks. Closing a producer waits for them.
 package producer

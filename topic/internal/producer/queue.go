@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -15,6 +16,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/topic/internal/overload"
 	"github.com/stelelog/stele/topic/internal/partition"
 	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
@@ -43,6 +45,7 @@ type queue struct {
 	topic     string
 	place     metastore.Partition
 	queueKind queueKind
+	limiter   *overload.Limiter // of its blocking calls; may be nil
 
 	topicLimit atomic.Uint32             // TopicConfig.MaxBatchBytes
 	cleared    atomic.Uint32             // the topic's partition count for which message ID lookups here can stop
@@ -58,12 +61,14 @@ type queue struct {
 		calls       []*call // nil for canceled calls; the first is never nil
 		dequeued    int     // calls removed from the front so far
 		batches     []*pendingBatch
-		inFlight    int    // batches awaiting a response
-		to          Target // of the last attempt
-		serial      bool   // the last attempt used wire.MethodProduce
-		link        *link  // last used
-		built       int    // batches so far
-		held        bool   // waiting until the producer has fewer batches in flight
+		inFlight    int     // batches awaiting a response
+		to          Target  // of the last attempt
+		serial      bool    // the last attempt used wire.MethodProduce
+		link        *link   // last used
+		built       int     // batches so far
+		held        bool    // waiting until the producer has fewer batches in flight
+		awaitsTurn  bool    // waiting until a window has room
+		turnIn      *window // whose room the queue may take now; nil outside takeTurn
 		cohort      *cohort
 		failures    int // since the last success
 		identity    identity
@@ -92,6 +97,7 @@ func newQueue(p *Producer, v *topicView, partition uint32) *queue {
 		place:   v.topic.Partitions[partition],
 	}
 	q.onTurn = q.turn
+	q.limiter = p.newLimiter(fmt.Sprint("partition ", q.at()))
 	q.topicLimit.Store(v.topic.Config.MaxBatchBytes)
 	return q
 }
@@ -226,8 +232,13 @@ func (q *queue) pumpLocked(out []completion) []completion {
 			return out
 		}
 
+		room := q.enterWindowLocked(to, b)
+		if room == nil {
+			return out
+		}
+
 		if b == nil {
-			b = q.buildBatchLocked()
+			b = q.buildBatchLocked(room.bytes)
 		}
 		q.numberLocked(b)
 		if b.sent {
@@ -239,6 +250,7 @@ func (q *queue) pumpLocked(out []completion) []completion {
 		b.sent = true
 		b.behind = q.mu.inFlight > 0
 		b.ticket = q.p.gate.enter()
+		b.flight = room
 		q.mu.inFlight++
 		q.mu.serial = to.Local == nil && !q.p.canForward()
 
@@ -254,6 +266,8 @@ func (q *queue) pumpLocked(out []completion) []completion {
 // fullLocked reports whether no further batch may be sent yet.
 func (q *queue) fullLocked() bool {
 	switch {
+	case q.mu.awaitsTurn:
+		return true
 	case q.mu.inFlight == 0:
 		return false
 	case q.mu.serial || q.mu.inFlight >= q.p.cfg.MaxInFlight:
@@ -284,19 +298,19 @@ func (q *queue) unsentLocked() *pendingBatch {
 	return nil
 }
 
-// buildBatchLocked encodes waiting calls into a new pending batch.
-func (q *queue) buildBatchLocked() *pendingBatch {
+// buildBatchLocked encodes waiting calls into a new pending batch, of at most limit bytes or of one call.
+func (q *queue) buildBatchLocked(limit int) *pendingBatch {
 	b := &pendingBatch{since: q.mu.calls[0].since, ordinal: q.mu.built}
 	q.mu.built++
 	builders := q.p.env.Builders
 	builder := builders.Get(q.p.env.Clock.Now())
-	if size := q.inPlaceSizeLocked(); size > 0 {
+	if size := q.inPlaceSizeLocked(limit); size > 0 {
 		b.pooled = bufpool.Get(batch.HeaderSize + size)
 		builder.EncodeInto(b.pooled)
 	}
 
 	n := 0
-	room := min(len(q.mu.calls), 1024, q.limit()/wire.RecordOverhead)
+	room := min(len(q.mu.calls), 1024, limit/wire.RecordOverhead)
 	b.values = q.p.lifetime
 	b.calls = make([]*call, 0, room)
 	b.counts = make([]int, 0, room)
@@ -308,7 +322,7 @@ claiming:
 		case c.isMark():
 			c.state = callEnded
 			b.after = append(b.after, completion{call: c})
-		case b.size > 0 && (b.size+c.size > q.limit() || c.condition != nil || condition != nil):
+		case b.size > 0 && (b.size+c.size > limit || c.condition != nil || condition != nil):
 			break claiming
 		case b.size > 0 && c.message != nil && c.message.terms != b.terms:
 			break claiming
@@ -371,7 +385,7 @@ claiming:
 
 // inPlaceSizeLocked bounds the size of the next batch's records if it is worth
 // building in place, and returns 0 otherwise. The bound is loose for small records.
-func (q *queue) inPlaceSizeLocked() int {
+func (q *queue) inPlaceSizeLocked(limit int) int {
 	if codec := q.p.cfg.Codec; (codec != record.CodecNone && codec != record.CodecAuto) || q.queueKind != plainQueue {
 		return 0
 	}
@@ -382,7 +396,7 @@ func (q *queue) inPlaceSizeLocked() int {
 		if c == nil {
 			continue
 		}
-		if c.condition != nil || (size > 0 && size+c.size > q.limit()) {
+		if c.condition != nil || (size > 0 && size+c.size > limit) {
 			break
 		}
 		size += c.size
@@ -487,6 +501,7 @@ func (q *queue) completeLocked(out []completion, b *pendingBatch, base storage.O
 
 	results, err := resultsOf(b, err)
 	_, conflict := errors.AsType[*record.ConflictError](err)
+	b.flight.leave(err == nil || conflict)
 	if err == nil || conflict {
 		q.mu.pause = backoff.Request{}
 		q.mu.last = nil

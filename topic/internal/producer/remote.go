@@ -24,7 +24,7 @@ import (
 
 // FirstAttempt is the timeout of a batch's first remote attempt when there is no local replica
 // to report a leader change. It doubles after each timeout, up to CallTimeout, so that a slow
-// leader can still respond.
+// leader can still respond. It restarts when the node responds to an earlier request.
 const FirstAttempt = 2 * time.Second
 
 // errLeaderChanged cancels an attempt whose leader has been replaced.
@@ -116,12 +116,16 @@ func (q *queue) watchLeader(ctx context.Context, giveUp context.CancelCauseFunc,
 	}
 }
 
-// link combines a producer's batches for one remote node into forward requests.
-// Its lock comes after a queue's and before the producer's.
+// link combines a producer's batches for one remote node into forward requests. The link to node 0
+// stands for this node, and only its window is used. Its lock comes after a queue's and before the producer's.
 type link struct {
 	p    *Producer
 	node storage.NodeID
 	last atomic.Uint64 // id of the latest request, until it has a response
+
+	window   *window
+	requests atomic.Uint64 // counts the requests
+	answered atomic.Uint64 // the ordinal of the request that last got a response
 
 	mu struct {
 		sync.Mutex
@@ -148,7 +152,11 @@ func (q *queue) linkLocked(node storage.NodeID) *link {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.mu.links[node] == nil {
-		p.mu.links[node] = &link{p: p, node: node}
+		p.mu.links[node] = &link{
+			p:      p,
+			node:   node,
+			window: newWindow(p),
+		}
 	}
 	q.mu.link = p.mu.links[node]
 	return q.mu.link
@@ -176,28 +184,30 @@ func (k *link) startLocked() {
 	}
 }
 
-// dispatch sends everything that is ready, in as few requests as possible.
+// dispatch sends one request, and leaves what does not fit in it to the next call.
 func (k *link) dispatch() {
-	var last *exchange
-	for attempts := k.gather(); len(attempts) > 0; {
-		if last != nil {
-			k.p.spawn(last.run)
-		}
-		n := requestLen(attempts)
-		last = k.newExchange(attempts[:n])
-		attempts = attempts[n:]
+	attempts := k.gather()
+	if len(attempts) == 0 {
+		k.dispatchNext()
+		return
 	}
 
-	k.mu.Lock()
-	k.mu.running = false
-	k.startLocked()
-	k.mu.Unlock()
-	if last != nil {
-		last.run()
-	}
+	// The next request begins only now, or it could overtake this one. The node waits a few milliseconds for
+	// an overtaken request, but on a thin link that arrives later, and its successors must be sent again.
+	x := k.newExchange(attempts)
+	ctx, request := x.begin()
+	k.dispatchNext()
+	x.run(ctx, request)
 }
 
-// gather collects the batches to send from the queues that are due.
+func (k *link) dispatchNext() {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.mu.running = false
+	k.startLocked()
+}
+
+// gather lets the queues that are due add their batches, and returns those of the next request.
 func (k *link) gather() []attempt {
 	k.mu.Lock()
 	due := k.mu.due
@@ -213,20 +223,22 @@ func (k *link) gather() []attempt {
 		}
 	}
 
+	share := k.window.share()
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	attempts := k.mu.attempts
-	k.mu.attempts = nil
+	n := requestLen(k.mu.attempts, share)
+	attempts := k.mu.attempts[:n]
+	k.mu.attempts = k.mu.attempts[n:]
 	return attempts
 }
 
-// requestLen returns how many attempts from the front share a request, which grows
-// no larger than a single batch may.
-func requestLen(attempts []attempt) int {
+// requestLen returns how many attempts from the front share a request, which grows no larger than a single
+// batch may, nor than a share of the window.
+func requestLen(attempts []attempt, share int) int {
 	size := 0
 	for i := range attempts {
 		size += len(attempts[i].data) + forward.BatchOverhead
-		if (i > 0 && size > attempts[0].queue.limit()) || i == forward.MaxBatches {
+		if (i > 0 && size > min(share, attempts[0].queue.limit())) || i == forward.MaxBatches {
 			return i
 		}
 	}
@@ -252,13 +264,15 @@ type exchange struct {
 	link      *link
 	id, after uint64
 	attempts  []attempt
-	began     time.Time
+	ordinal   uint64 // among the link's requests
 	cancel    context.CancelCauseFunc
 
-	mu      sync.Mutex
-	open    int // attempts not finished
-	timer   clock.Stopper
-	suspect *attempt // the attempt that at the last check had timed out or lost its leader
+	mu       sync.Mutex
+	began    time.Time // when its timeouts began
+	answered uint64    // link.answered at the last check
+	open     int       // attempts not finished
+	timer    clock.Stopper
+	suspect  *attempt // the attempt that at the last check had timed out or lost its leader
 }
 
 func (k *link) newExchange(attempts []attempt) *exchange {
@@ -268,13 +282,14 @@ func (k *link) newExchange(attempts []attempt) *exchange {
 		id:       id,
 		after:    k.last.Swap(id),
 		attempts: attempts,
+		ordinal:  k.requests.Add(1),
+		answered: k.answered.Load(),
 		open:     len(attempts),
 	}
 }
 
 // run returns when every attempt is finished.
-func (x *exchange) run() {
-	ctx, request := x.begin()
+func (x *exchange) run(ctx context.Context, request []byte) {
 	defer x.cancel(nil)
 	err := x.call(ctx, forward.MethodForward, request)
 	for err == nil && x.open > 0 {
@@ -345,6 +360,8 @@ func (x *exchange) call(ctx context.Context, method string, request []byte) erro
 		return err
 	}
 
+	x.link.answered.Store(x.ordinal)
+
 	results, err := forward.DecodeResults(response, len(x.attempts))
 	if err != nil {
 		return err
@@ -401,6 +418,12 @@ func (x *exchange) watch() {
 	defer x.mu.Unlock()
 	if x.open == 0 {
 		return
+	}
+
+	// While earlier requests get responses, this one is still queued behind them, and a second copy would be too.
+	if answered := x.link.answered.Load(); answered > x.answered && answered < x.ordinal {
+		x.answered = answered
+		x.began = x.link.p.env.Clock.Now()
 	}
 
 	if x.suspect != nil {

@@ -321,6 +321,7 @@ func (q *queue) endLocked(out []completion, err error) []completion {
 	for _, b := range q.mu.batches {
 		if b.inFlight {
 			b.ticket.leave()
+			b.flight.leave(false)
 		}
 		e := err
 		if b.unknown = b.unknown || b.inFlight; !b.unknown {

@@ -67,7 +67,7 @@ func (p *Producer) scatter(ctx context.Context, v *topicView, records []record.R
 		}
 		s.cut(sh, selected)
 	}
-	return s.run(ctx, p)
+	return s.runAdmitted(ctx, p, v.limiter)
 }
 
 // produceSplit appends several batches of records to one partition.

@@ -7,6 +7,9 @@
 // counting after a tenth of its timeout. A topic's large requests therefore hold at most
 // eleven times its budget.
 //
+// A stream merges fewer batches while its requests are slow, so that a backlog does not fill the
+// queues of a thin link or a slow disk.
+//
 // The node has a budget too, which nothing waits for. While it is used up, each topic
 // starts one large request at a time.
 package send
@@ -24,6 +27,7 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/msglimit"
 	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/topic/internal/overload"
 )
 
 const (
@@ -140,8 +144,13 @@ func (s *Sender) Run(ctx context.Context, stream Stream) {
 	}
 	defer reset()
 
+	size := overload.ByteLimit{
+		Bytes: largeRequest,
+		Min:   2 * SmallRequest,
+		Max:   largeRequest,
+	}
 	for ctx.Err() == nil {
-		r, err := s.attempt(ctx, b, stream.Source, failures == 0)
+		r, err := s.attempt(ctx, b, stream.Source, &size, failures == 0)
 		switch {
 		case ctx.Err() != nil:
 		case err != nil:
@@ -170,14 +179,14 @@ func (s *Sender) Run(ctx context.Context, stream Stream) {
 	}
 }
 
-// attempt prepares and sends one request. If merge is set, it may be a large one.
-func (s *Sender) attempt(ctx context.Context, b *budget, source Source, merge bool) (Request, error) {
+// attempt prepares and sends one request. If merge is set, it may be as large as size allows.
+func (s *Sender) attempt(ctx context.Context, b *budget, source Source, size *overload.ByteLimit, merge bool) (Request, error) {
 	g := grant{budget: b}
 	defer g.release()
 
 	maxBytes := SmallRequest
-	if merge && g.resize(largeRequest) {
-		maxBytes = largeRequest
+	if merge && g.resize(size.Bytes) {
+		maxBytes = size.Bytes
 	}
 
 	r, err := s.next(source, maxBytes)
@@ -210,7 +219,19 @@ func (s *Sender) attempt(ctx context.Context, b *budget, source Source, merge bo
 
 	ctx, cancel := clock.WithTimeout(ctx, s.clock, s.timeout)
 	defer cancel()
-	return r, r.Send(ctx)
+
+	began := clock.System().Now()
+	if err := r.Send(ctx); err != nil || r.Bytes == 0 {
+		return r, err
+	}
+
+	now := clock.System().Now()
+	size.Observe(overload.Sample{
+		Size: float64(r.Bytes),
+		Load: float64(r.Bytes),
+		Took: now.Sub(began),
+	}, now)
+	return r, nil
 }
 
 func (s *Sender) next(source Source, maxBytes int) (Request, error) {

@@ -66,7 +66,7 @@ func (s *Server) produce(ctx context.Context, w http.ResponseWriter, r *http.Req
 		results = inBatches(records, func(batch []stele.Record) ([]stele.Position, error) {
 			return producer.ProduceTo(ctx, name, *in.Partition, batch...)
 		})
-	case in.Separator == "":
+	case in.Separator == "" || len(records) == 1: // unlike ProduceAsync, Produce stays useful under overload
 		results = inBatches(records, func(batch []stele.Record) ([]stele.Position, error) {
 			return producer.Produce(ctx, name, batch...)
 		})

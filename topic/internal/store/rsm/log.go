@@ -21,6 +21,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/access/tap"
 	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/overload"
 	"github.com/stelelog/stele/topic/internal/producer"
 )
 
@@ -98,6 +99,7 @@ type Log struct {
 	host     access.Topics
 	topic    metastore.Topic
 	producer *topic.Producer
+	limiter  *overload.Limiter
 }
 
 // OpenLog returns the log in t, which must hold a machine. It does no I/O. The caller must close
@@ -105,8 +107,19 @@ type Log struct {
 func OpenLog(m *topic.Manager, t metastore.Topic) (*Log, error) {
 	p, err := m.NewProducer(topic.ProducerConfig{})
 	host := m.Internals()
-	return &Log{host.Env(), m, host, t, p}, err
+	env := host.Env()
+	return &Log{
+		env:      env,
+		manager:  m,
+		host:     host,
+		topic:    t,
+		producer: p,
+		limiter:  env.Overload.NewLimiter(env.Life, t.Name),
+	}, err
 }
+
+// Limiter returns the limiter of the host's commands. The library's own commands do not pass it.
+func (l *Log) Limiter() *overload.Limiter { return l.limiter }
 
 // Close fails the appends in progress.
 func (l *Log) Close() { abort(l.producer) }

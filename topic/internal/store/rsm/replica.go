@@ -266,7 +266,23 @@ func (r *Replica[R]) Propose(ctx context.Context, command []byte) (value R, reje
 	return r.propose(ctx, envelope{kind: kindCommand}, command)
 }
 
+// propose commits a command of the host, unless that is shed under overload.
 func (r *Replica[R]) propose(ctx context.Context, e envelope, command []byte) (value R, rejected bool, err error) {
+	ticket, err := r.log.limiter.Admit(ctx)
+	if err != nil {
+		return value, false, err
+	}
+
+	value, rejected, err = r.proposeAdmitted(ctx, e, command)
+	if rejected { // the command has passed through the log like any other
+		ticket.Done(nil)
+	} else {
+		ticket.Done(err)
+	}
+	return value, rejected, err
+}
+
+func (r *Replica[R]) proposeAdmitted(ctx context.Context, e envelope, command []byte) (value R, rejected bool, err error) {
 	w := &waiter[R]{offset: math.MaxInt64, done: make(chan struct{})}
 	r.mu.Lock()
 	r.mu.sequence++

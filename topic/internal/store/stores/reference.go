@@ -66,6 +66,18 @@ func (r *Reference) Propose(ctx context.Context, command []byte) ([]byte, error)
 	return r.call(ctx, func(h *Handle) ([]byte, error) { return h.Propose(ctx, command) })
 }
 
+// Offer is like Propose, for a command of the host that may be shed under overload.
+func (r *Reference) Offer(ctx context.Context, command []byte) ([]byte, error) {
+	ticket, err := r.handle.Load().log.Limiter().Admit(ctx)
+	if err != nil {
+		return nil, err
+	}
+
+	result, err := r.Propose(ctx, command)
+	ticket.Done(err)
+	return result, err
+}
+
 // Query is like [Handle.Query].
 func (r *Reference) Query(ctx context.Context, read Read) ([]byte, error) {
 	return r.call(ctx, func(h *Handle) ([]byte, error) { return h.Query(ctx, read) })

@@ -1,0 +1,69 @@
+//go:build integration
+
+package pressure
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/pipenet"
+	"github.com/stelelog/stele/internal/testkit/virtual"
+)
+
+func TestAnImportRunsAtTheSpeedOfItsLink(t *testing.T) {
+	longtest.SkipSlow(t)
+	for i, row := range []struct {
+		name       string
+		caller     string
+		partitions uint32
+		mebibytes  int
+		megabits   int64
+		delay      time.Duration
+	}{
+		{"client at 20", client, 24, 64, 20, linkDelay},
+		{"client at 100", client, 24, 128, 100, linkDelay},
+		{"member at 20", member, 24, 64, 20, linkDelay},
+		{"member at 100", member, 24, 128, 100, linkDelay},
+		{"client at 5", client, 24, 32, 5, linkDelay},
+		{"one partition", client, 1, 32, 20, 10 * time.Millisecond},
+		{"many partitions", client, 300, 64, 20, linkDelay},
+		{"far and fast", client, 24, 384, 1000, 50 * time.Millisecond},
+	} {
+		t.Run(row.name, func(t *testing.T) {
+			if i > 0 || testing.Short() {
+				longtest.Skip(t)
+			}
+
+			virtual.Test(t, func(t *testing.T) {
+				c := start(t, row.caller, row.partitions, 0)
+				write := asyncRecords(c)
+				checkBystanders := c.watchBystanders()
+				c.network.SetLink(row.caller, pipenet.Link{
+					Delay:         row.delay,
+					BitsPerSecond: row.megabits * 1e6,
+				})
+
+				count := row.mebibytes << 20 / recordBytes
+				began := time.Now()
+				write(0, count)
+				took := time.Since(began).Seconds()
+
+				// A member sends the third of the records that it leads to two followers.
+				least := float64(row.mebibytes<<20) * 8 / float64(row.megabits*1e6)
+				if row.caller == member {
+					least *= 4.0 / 3
+				}
+				stats := c.Current().Internals().Topics.Stats()
+				t.Logf("%.1f s, which is %.2f times the link's time; %d batches, %d resent", took, took/least, stats.Batches, stats.Retries)
+				assert.Less(t, took, 1.3*least)
+				checkBystanders()
+
+				c.limit(bottleneck{})
+				c.requireInOrder(count)
+			})
+		})
+	}
+}

@@ -1,0 +1,183 @@
+//go:build integration
+
+package pressure
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/virtual"
+)
+
+const partitions = 12
+
+// A way is one way to write. It has either a writer or a stream.
+type way struct {
+	name   string
+	writer func(*cluster) writer
+	stream func(*cluster) stream
+
+	useful int    // the percentage of its capacity that a writer must keep under overload
+	only   string // the only caller that offers it, or empty
+	// local says that calls return before their records cross the caller's link.
+	local bool
+}
+
+var ways = []way{
+	{name: "records", writer: records, useful: 80},
+	{name: "record pairs", writer: recordPairs, useful: 80},
+	{name: "transactions", writer: transactions, useful: 60},
+	{name: "commits", writer: commits, useful: 60},
+	{name: "keys", writer: keys, useful: 80},
+	{name: "commands", writer: commands, useful: 80},
+	{name: "schedules", writer: schedules, useful: 80},
+	{name: "accepts", writer: accepts, useful: 80, only: member, local: true},
+	{name: "async", stream: asyncRecords},
+	{name: "no acks", stream: unacknowledgedRecords},
+	{name: "kafka", stream: kafkaBatches, only: member},
+}
+
+// A bottleneck limits the members' disks or the caller's link.
+type bottleneck struct {
+	name      string
+	diskBytes int64 // per second
+	lazy      bool  // see disk
+	linkBits  int64 // per second
+}
+
+var (
+	slowDisks = bottleneck{name: "disks", diskBytes: 8e6}
+	lazyDisks = bottleneck{name: "lazy disks", diskBytes: 8e6, lazy: true}
+	thinLink  = bottleneck{name: "link", linkBits: 20e6}
+)
+
+func (c *cluster) limit(b bottleneck) {
+	c.diskRate.Store(b.diskBytes)
+	c.lazyDisks.Store(b.lazy)
+	c.limitLink(b.linkBits)
+}
+
+// everyChange lists the cells of the table that run without the long suite.
+var everyChange = []string{
+	"records/link/client-0",
+	"transactions/link/client-0",
+}
+
+func TestEveryWayToWriteUnderPressure(t *testing.T) {
+	longtest.SkipSlow(t)
+	for _, w := range ways {
+		for _, b := range []bottleneck{slowDisks, thinLink} {
+			for _, caller := range []string{member, client} {
+				if w.only == "" || w.only == caller {
+					runCell(t, w, b, caller)
+				}
+			}
+		}
+	}
+}
+
+func TestManyClientsShareAnOverloadedCluster(t *testing.T) {
+	runCell(t, way{name: "records", writer: recordsOfManyClients, useful: 80}, slowDisks, client)
+}
+
+// Once batches are large enough to be written only once, a sync also pays for all earlier batches of its log.
+func TestLongSyncsOfABusyDiskCauseNoElections(t *testing.T) {
+	runCell(t, ways[0], lazyDisks, member)
+}
+
+func runCell(t *testing.T, w way, b bottleneck, caller string) {
+	name := w.name + "/" + b.name + "/" + caller
+	t.Run(name, func(t *testing.T) {
+		if testing.Short() {
+			t.Skip("too many goroutines for the race detector")
+		}
+		if !slices.Contains(everyChange, name) {
+			longtest.Skip(t)
+		}
+
+		virtual.Test(t, func(t *testing.T) {
+			c := start(t, caller, partitions, smallestMemory)
+			if w.stream != nil {
+				c.pressStream(w, b)
+			} else {
+				c.pressWriter(w, b)
+			}
+		})
+	})
+}
+
+// pressWriter offers three times the capacity.
+func (c *cluster) pressWriter(w way, b bottleneck) {
+	const (
+		onset    = 6 // seconds until the first calls have timed out, and the calls queued behind them too
+		lasting  = 15
+		recovery = 8
+	)
+
+	l := &load{
+		cluster: c,
+		writer:  w.writer(c),
+	}
+	l.call(c.Ctx)
+	checkBystanders := c.watchBystanders()
+
+	c.limit(b)
+	capacity := int(b.linkBits / 8 / recordBytes)
+	if !w.local || b.linkBits == 0 {
+		capacity = l.capacity(512, 10)
+	}
+	require.Greater(c, capacity, 50)
+
+	first := l.offer(3*capacity, onset)
+	counts := l.offer(3*capacity, lasting)
+	c.Logf("calls a second: capacity %d; %d succeed at the onset; then %d succeed, %d are shed, %d rejected and %d unknown",
+		capacity, first[success]/onset, counts[success]/lasting, counts[shed]/lasting, counts[rejected]/lasting, counts[unknown]/lasting)
+	assert.GreaterOrEqual(c, counts[success]/lasting, capacity*w.useful/100, "useful work")
+	assert.LessOrEqual(c, counts[rejected]+counts[unknown], counts[shed]/5, "most failures are shed calls")
+	c.checkMemory()
+
+	// The bottleneck stays, and only the excess load ends.
+	l.offer(capacity/10, recovery)
+	counts = l.offer(capacity/10, 2)
+	assert.Positive(c, counts[success])
+	assert.Zero(c, counts[shed]+counts[rejected]+counts[unknown], "failures after the pressure has ended")
+	checkBystanders()
+
+	c.limit(bottleneck{})
+	l.requireTrueOutcomes()
+	if c.Failed() {
+		c.Log("the last errors:", l.last[shed:])
+	}
+}
+
+// pressStream writes more than fits in any buffer.
+func (c *cluster) pressStream(w way, b bottleneck) {
+	const count = 96 << 20 / recordBytes
+	write := w.stream(c)
+	checkBystanders := c.watchBystanders()
+
+	c.limit(b)
+	measuring := time.AfterFunc(5*time.Second, c.checkMemory)
+	write(0, count)
+	require.False(c, measuring.Stop(), "there was no pressure")
+
+	ended := time.Now()
+	write(count, count+1)
+	assert.Less(c, time.Since(ended), deadline)
+	checkBystanders()
+
+	c.limit(bottleneck{})
+	c.requireInOrder(count + 1)
+}
+
+// checkMemory checks that the members, the client and the callers together use no more than the members' budgets.
+func (c *cluster) checkMemory() {
+	heap := liveHeap()
+	c.Logf("heap: %d MiB", heap>>20)
+	assert.Less(c, heap, int64(3*smallestMemory))
+}

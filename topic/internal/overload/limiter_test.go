@@ -1,0 +1,251 @@
+package overload
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/record"
+)
+
+// capacity is the calls per second that a server finishes.
+const capacity = 100
+
+var errDown = errors.New("no leader")
+
+// A server stands for the queues behind a Limiter. It serves the oldest call whose caller still waits.
+type server struct {
+	*Limiter
+	problems *problem.List
+	calls    sync.WaitGroup
+
+	mu       sync.Mutex
+	free     time.Time     // when it has served all calls so far
+	distance time.Duration // the latency that is not due to its queue
+	downTill time.Time
+}
+
+func run(t *testing.T, test func(*testing.T, *server)) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &server{
+			problems: problem.NewList("a"),
+			distance: 20 * time.Millisecond,
+		}
+		s.Limiter = NewMonitor(s.problems).NewLimiter(t.Context(), "the server")
+		defer s.calls.Wait()
+		test(t, s)
+	})
+}
+
+func (s *server) serve(ctx context.Context) error {
+	s.mu.Lock()
+	wait := max(time.Until(s.free), time.Until(s.downTill), 0)
+	deadline, _ := ctx.Deadline()
+	if wait < time.Until(deadline) {
+		s.free = time.Now().Add(wait + time.Second/capacity)
+	}
+	down := s.downTill.After(deadline)
+	wait += time.Second/capacity + s.distance
+	s.mu.Unlock()
+
+	if wait < time.Until(deadline) {
+		time.Sleep(wait)
+		return nil
+	}
+
+	<-ctx.Done()
+	if down {
+		return raftlog.Unknown(errors.Join(errDown, ctx.Err()))
+	}
+	return raftlog.UnknownCause(ctx)
+}
+
+func (s *server) change(f func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	f()
+}
+
+func (s *server) call(timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+
+	ticket, err := s.Admit(ctx)
+	if err == nil {
+		err = s.serve(ctx)
+		ticket.Done(err)
+	}
+	return err
+}
+
+// A tally counts the results of calls, once they have ended.
+type tally struct{ succeeded, shed, failed atomic.Int64 }
+
+// offer starts calls at a rate per second.
+func (s *server) offer(rate int, d, timeout time.Duration) *tally {
+	all := new(tally)
+	for range int(float64(rate) * d.Seconds()) {
+		s.calls.Go(func() {
+			switch err := s.call(timeout); {
+			case err == nil:
+				all.succeeded.Add(1)
+			case errors.Is(err, record.ErrOverloaded) && raftlog.OutcomeOf(err) == raftlog.OutcomeRetry:
+				all.shed.Add(1)
+			default:
+				all.failed.Add(1)
+			}
+		})
+		time.Sleep(time.Second / time.Duration(rate))
+	}
+	return all
+}
+
+func (s *server) requireNoFailure(t *testing.T, all *tally) {
+	s.calls.Wait()
+	require.Positive(t, all.succeeded.Load())
+	require.Zero(t, all.shed.Load()+all.failed.Load())
+}
+
+func TestWithoutALimiterOverloadLeavesNoUsefulWork(t *testing.T) {
+	run(t, func(t *testing.T, s *server) {
+		s.Limiter = nil
+		s.offer(3*capacity, 5*time.Second, time.Second)
+		all := s.offer(3*capacity, 5*time.Second, time.Second)
+		s.calls.Wait()
+		require.Zero(t, all.succeeded.Load())
+	})
+}
+
+func TestOverloadKeepsUsefulWork(t *testing.T) {
+	longtest.SkipSlow(t)
+	for _, row := range []struct {
+		rate              int
+		timeout, distance time.Duration
+	}{
+		{capacity * 5 / 4, time.Second, 20 * time.Millisecond},
+		{capacity * 3, 2 * time.Second, 20 * time.Millisecond},
+		{capacity * 3, 200 * time.Millisecond, 20 * time.Millisecond},
+		{capacity * 3, time.Second, 600 * time.Millisecond},
+		{capacity * 10, time.Second, 20 * time.Millisecond},
+	} {
+		t.Run(fmt.Sprint(row.rate, row.timeout, row.distance), func(t *testing.T) {
+			run(t, func(t *testing.T, s *server) {
+				s.distance = row.distance
+				s.offer(row.rate, 8*time.Second, row.timeout)
+				during := s.offer(row.rate, 10*time.Second, row.timeout)
+				s.offer(capacity/2, time.Second+row.timeout, row.timeout)
+				s.requireNoFailure(t, s.offer(capacity/2, 2*time.Second, row.timeout))
+
+				require.Greater(t, during.succeeded.Load(), int64(10*capacity*8/10))
+				require.Less(t, during.failed.Load(), during.shed.Load()/10)
+			})
+		})
+	}
+}
+
+func TestADelayThatTheDeadlineOutlastsFailsNothing(t *testing.T) {
+	const timeout = 5 * time.Second
+	for name, delay := range map[string]func(*server) *tally{
+		"burst": func(s *server) *tally {
+			return s.offer(40*capacity, 100*time.Millisecond, timeout)
+		},
+		"election": func(s *server) *tally {
+			s.change(func() { s.downTill = time.Now().Add(timeout * 8 / 10) })
+			return s.offer(capacity/2, timeout, timeout)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(t *testing.T, s *server) {
+				var impatient *tally
+				s.calls.Go(func() { impatient = s.offer(20, timeout, 100*time.Millisecond) })
+				s.requireNoFailure(t, delay(s))
+				require.Positive(t, impatient.failed.Load())
+			})
+		})
+	}
+}
+
+func TestAnImpatientCallerLimitsNoOther(t *testing.T) {
+	run(t, func(t *testing.T, s *server) {
+		s.offer(capacity, time.Second, 10*time.Millisecond)
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		for range 100 {
+			ticket, err := s.Admit(ctx)
+			require.NoError(t, err)
+			defer ticket.Discard()
+		}
+	})
+}
+
+func TestAnOutageIsNoOverload(t *testing.T) {
+	run(t, func(t *testing.T, s *server) {
+		s.downTill = time.Now().Add(10 * time.Second)
+		s.offer(20, 5*time.Second, time.Second)
+
+		var waited error
+		s.calls.Go(func() { waited = s.call(time.Second) })
+		s.offer(200, 3*time.Second, time.Second)
+		require.Zero(t, s.monitor.Shed())
+
+		s.offer(20, 1600*time.Millisecond, time.Second)
+		s.requireNoFailure(t, s.offer(20, 3*time.Second, time.Second))
+		require.ErrorIs(t, waited, errDown)
+		require.ErrorIs(t, waited, context.DeadlineExceeded)
+		require.NotErrorIs(t, waited, record.ErrOverloaded)
+	})
+}
+
+func TestALimitThatDoesNotHelpIsLifted(t *testing.T) {
+	run(t, func(t *testing.T, s *server) {
+		s.offer(3*capacity, 5*time.Second, time.Second)
+		s.change(func() { s.distance = 800 * time.Millisecond })
+		s.offer(capacity/2, 15*time.Second, time.Second)
+		s.requireNoFailure(t, s.offer(capacity/2, 5*time.Second, time.Second))
+	})
+}
+
+func TestCallsThatHangAmongFastOnesLimitNothing(t *testing.T) {
+	run(t, func(t *testing.T, s *server) {
+		s.calls.Go(func() {
+			for range 500 {
+				s.calls.Go(func() {
+					ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+					defer cancel()
+					ticket, _ := s.Admit(ctx)
+					<-ctx.Done()
+					ticket.Done(ctx.Err())
+				})
+				time.Sleep(10 * time.Millisecond)
+			}
+		})
+		s.requireNoFailure(t, s.offer(10, 5*time.Second, time.Second))
+	})
+}
+
+func TestOnlyLastingOverloadIsAProblem(t *testing.T) {
+	run(t, func(t *testing.T, s *server) {
+		s.offer(2*capacity, 5*time.Second, time.Second)
+		time.Sleep(time.Minute)
+		s.offer(2*capacity, 5*time.Second, time.Second)
+		require.Positive(t, s.monitor.Shed())
+		require.Empty(t, s.problems.Own())
+
+		s.offer(2*capacity, time.Minute, time.Second)
+		require.Len(t, s.problems.Own(), 1)
+
+		time.Sleep(lapse + 2*time.Second)
+		require.Empty(t, s.problems.Own())
+	})
+}

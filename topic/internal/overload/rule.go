@@ -1,0 +1,150 @@
+package overload
+
+import "time"
+
+const (
+	// onset is how long calls must keep missing their deadlines before they are limited.
+	onset = 250 * time.Millisecond
+	// queueShare is the part of its spare time that an admitted call should spend in queues.
+	queueShare = 0.35
+	// firstCut is the factor of overload that the first limit assumes. A limit that is too low is corrected
+	// sooner than one that is too high, because its calls are fast.
+	firstCut = 5
+	// futileTimeouts is the number of timeouts after which a limit that shortens no call is lifted.
+	futileTimeouts = 5
+)
+
+// A call is what the rule knows of an admitted call.
+type call struct {
+	timeout  time.Duration // the time that it had on arrival
+	admitted time.Time
+	load     int // the limited calls in progress at its admission, itself included; 0 if it is not limited
+}
+
+// A rule decides how many calls may be in progress. The zero value limits nothing.
+type rule struct {
+	limit   float64       // 0 while there is none
+	timeout time.Duration // the longest that a late call has had; calls with more time are not limited
+	active  int           // calls in progress
+	limited int           // those of them that count against the limit
+
+	fastest time.Duration // of all successful calls, which is the latency without queues
+	latest  time.Duration // of the last successful call
+
+	newestSuccess       time.Time // the latest admission of a call that has succeeded
+	firstLate, lastLate time.Time // of the current series of late calls
+	needed              time.Time // when a call last waited or was late
+	justified           time.Time // when a call last met its target or was late
+}
+
+// applies reports whether a call with a timeout is limited. The timeouts of an impatient caller say nothing about
+// callers with more time. The margin covers calls that have used different parts of equal timeouts.
+func (r *rule) applies(timeout time.Duration) bool {
+	return r.limit > 0 && timeout <= r.timeout+r.timeout/8
+}
+
+// admits reports whether a call with a timeout may begin.
+func (r *rule) admits(timeout time.Duration) bool {
+	return !r.applies(timeout) || r.limited < int(r.limit)
+}
+
+// hasTime reports whether a call that has waited can still be expected to succeed. If no other is in progress, it
+// loses nothing by trying.
+func (r *rule) hasTime(left time.Duration) bool {
+	return r.active == 0 || left > r.latest+r.latest/2
+}
+
+// begin counts an admitted call.
+func (r *rule) begin(now time.Time, timeout time.Duration) call {
+	c := call{
+		timeout:  timeout,
+		admitted: now,
+	}
+
+	r.active++
+	if r.applies(timeout) {
+		r.limited++
+		c.load = r.limited
+	}
+	return c
+}
+
+// end stops counting a call, whatever its result.
+func (r *rule) end(c call) {
+	r.active--
+	if c.load > 0 {
+		r.limited--
+	}
+}
+
+// succeeded accounts for a call that finished in time.
+func (r *rule) succeeded(c call, now time.Time) {
+	r.latest = max(now.Sub(c.admitted), 1)
+	if r.fastest == 0 || r.latest < r.fastest {
+		r.fastest = r.latest
+	}
+	if c.admitted.After(r.newestSuccess) {
+		r.newestSuccess = c.admitted
+	}
+	if c.load == 0 || r.limit == 0 {
+		return
+	}
+
+	target := r.target(c)
+	r.adjust(c, r.latest, target)
+
+	// If calls stay slow although the limit keeps falling, they are not slow because of this load.
+	if r.latest <= target {
+		r.justified = now
+	} else if now.Sub(r.justified) > futileTimeouts*r.timeout {
+		r.limit = 0
+	}
+}
+
+// late accounts for a call that missed its deadline.
+func (r *rule) late(c call, now time.Time) {
+	// A queue delays all calls alike. If a much newer call has succeeded, this one waited for something else.
+	took := now.Sub(c.admitted)
+	if r.newestSuccess.Sub(c.admitted) > took/2 {
+		return
+	}
+
+	if r.limit == 0 && now.Sub(r.lastLate) > max(c.timeout, onset) {
+		r.firstLate = now
+		r.timeout = 0
+	}
+	r.lastLate = now
+	r.needed = now
+	r.justified = now
+	r.timeout = max(r.timeout, c.timeout)
+
+	switch {
+	case r.limit == 0 && now.Sub(r.firstLate) >= onset:
+		// The calls in progress are those that arrived within one timeout.
+		share := min(float64(r.target(c))/float64(max(c.timeout, 1)), 1)
+		r.limit = max(float64(r.active)*share/firstCut, 1)
+	case r.limit > 0 && c.load > 0:
+		r.adjust(c, c.timeout, min(r.target(c), c.timeout/2))
+	}
+}
+
+// target returns how long a limited call should take.
+func (r *rule) target(c call) time.Duration {
+	return r.fastest + time.Duration(queueShare*float64(max(c.timeout-r.fastest, 0)))
+}
+
+func (r *rule) adjust(c call, took, target time.Duration) {
+	s := Sample{
+		Size: 1,
+		Load: float64(c.load),
+		Took: took,
+	}
+	r.limit = max(s.adjust(r.limit, target, 1), 1)
+}
+
+// relax lifts a limit that no call has needed for a second longer than a call can wait.
+func (r *rule) relax(now time.Time) {
+	if r.limit > 0 && now.Sub(r.needed) > r.timeout+time.Second {
+		r.limit = 0
+	}
+}

@@ -1,0 +1,249 @@
+package producer
+
+import (
+	"container/list"
+	"sync"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/topic/internal/overload"
+)
+
+const (
+	// silentAfter is the time without a response after which the batches in flight may be stuck.
+	silentAfter = overload.QueueDelay / 2
+	// A window is divided among at least windowBatches batches, so that some are sent while others await a
+	// response. A batch may always have minShare bytes.
+	windowBatches = 4
+	minShare      = 4 << 10
+	// idleAfter is the time without a batch after which a window measures its shortest latency anew.
+	idleAfter = time.Second
+	// smallBacklog is the size up to which all waiting records of a queue may pass the queues that await a turn.
+	smallBacklog = 16 << 10
+)
+
+// A window limits the bytes that a producer has in flight to one node, which may be its own.
+//
+// Without it, every partition could send its batches at once. On a thin link or a slow disk they would time out
+// behind each other, and delay every other call of the node for as long. The limit therefore follows the latency of
+// the batches. Records beyond it stay in their queues, which take turns.
+//
+// The batches of a partition that cannot commit must not hold up the others. They stop counting once a later
+// batch has overtaken them, and a window that gets no response lets a few more bytes pass to find such a batch.
+//
+// Its lock comes after a queue's and before the producer's.
+type window struct {
+	p *Producer
+
+	mu      sync.Mutex
+	limit   overload.ByteLimit
+	bytes   int       // of flights
+	flights list.List // of *flight, the oldest first
+	acked   time.Time // when a batch last succeeded
+	passing int       // the bytes of flights that have passed the held queues; not part of bytes
+
+	held    []*queue // in the order of their turns
+	serving bool     // serve is running
+	ticking bool     // tick is scheduled
+	probe   int      // bytes that may be sent beyond the limit; negative after a large batch
+}
+
+func newWindow(p *Producer) *window {
+	return &window{
+		p: p,
+		limit: overload.ByteLimit{
+			Bytes: 512 << 10,
+			Min:   256 << 10,
+			Max:   1 << 30,
+		},
+	}
+}
+
+// A flight is a batch's share of a window.
+type flight struct {
+	window *window
+	bytes  int
+	load   int  // the window's bytes when it was sent, its own included
+	passed bool // it counts in window.passing
+	sent   time.Time
+	place  *list.Element // nil once it no longer counts
+}
+
+// share returns the size up to which a batch or a request should grow, in bytes.
+func (w *window) share() int {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.limit.Bytes / windowBatches
+}
+
+// enter returns room for the next batch of q, which has between least and most bytes. If there is none, it returns
+// nil and calls q.takeTurn later. hasTurn says that this is such a call.
+func (w *window) enter(q *queue, least, most int, hasTurn bool) *flight {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+
+	// A few small batches need no turn, so a partition with little to send does not wait for an import.
+	blocked := !hasTurn && (len(w.held) > 0 || !w.hasRoomLocked())
+	passes := blocked && max(least, most) <= smallBacklog && w.passing < w.limit.Bytes/windowBatches
+	if blocked && !passes {
+		w.held = append(w.held, q)
+		w.resumeLocked()
+		return nil
+	}
+
+	f := &flight{
+		window: w,
+		passed: passes,
+		sent:   clock.System().Now(),
+	}
+	switch {
+	case passes:
+		f.bytes = max(least, most)
+	case w.bytes >= w.limit.Bytes:
+		f.bytes = max(least, min(most, minShare))
+		w.probe -= f.bytes
+	default:
+		// With many waiting queues the batches are smaller, so that each queue gets a turn in every round trip.
+		share := max(w.limit.Bytes/max(len(w.held)+1, windowBatches), minShare)
+		f.bytes = max(least, min(most, share))
+	}
+
+	if w.bytes == 0 && f.sent.Sub(w.acked) > idleAfter {
+		w.limit.Shortest = 0
+	}
+	f.countLocked(f.bytes)
+	f.load = w.bytes + w.passing
+	f.place = w.flights.PushBack(f)
+	return f
+}
+
+func (w *window) hasRoomLocked() bool { return w.bytes < w.limit.Bytes || w.probe > 0 }
+
+// leave ends a flight.
+func (f *flight) leave(succeeded bool) {
+	w := f.window
+	w.mu.Lock()
+	defer w.mu.Unlock()
+
+	// The latency of an overtaken batch is that of its partition, and a failure may not have waited for the disk.
+	if succeeded && f.place != nil {
+		w.learnLocked(f, clock.System().Now())
+	}
+	w.dropLocked(f)
+	w.resumeLocked()
+}
+
+func (f *flight) countLocked(bytes int) {
+	if f.passed {
+		f.window.passing += bytes
+	} else {
+		f.window.bytes += bytes
+	}
+}
+
+func (w *window) dropLocked(f *flight) {
+	if f.place != nil {
+		w.flights.Remove(f.place)
+		f.countLocked(-f.bytes)
+		f.place = nil
+	}
+}
+
+// learnLocked accounts for the success of a batch that still counts.
+func (w *window) learnLocked(f *flight, now time.Time) {
+	s := overload.Sample{
+		Size: float64(f.bytes),
+		Load: float64(f.load),
+		Took: now.Sub(f.sent),
+	}
+	w.limit.Observe(s, now)
+	w.acked = now
+	w.probe = 0
+
+	// Links and journals keep their order, so a batch that has waited twice as long is in neither.
+	for {
+		oldest := w.flights.Front().Value.(*flight)
+		if f.sent.Sub(oldest.sent) < max(s.Took, silentAfter) {
+			return
+		}
+		w.dropLocked(oldest)
+	}
+}
+
+// resumeLocked arranges for the held queues to get their turns.
+func (w *window) resumeLocked() {
+	switch {
+	case len(w.held) == 0 || w.serving:
+	case w.hasRoomLocked():
+		w.serving = w.p.spawn(w.serve)
+	case !w.ticking && w.p.lifetime.Err() == nil:
+		w.ticking = true
+		clock.System().AfterFunc(silentAfter, w.tick)
+	}
+}
+
+// tick lets a full window without responses send a little more, at a quarter of its limit per second.
+func (w *window) tick() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+
+	w.ticking = false
+	if clock.System().Now().Sub(w.acked) >= silentAfter+2*w.limit.Shortest {
+		w.probe = min(w.probe, 0) + w.limit.Bytes/32
+	}
+	w.resumeLocked()
+}
+
+// serve gives the held queues their turns while there is room.
+func (w *window) serve() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+
+	for len(w.held) > 0 && w.hasRoomLocked() {
+		q := w.held[0]
+		w.held[0] = nil
+		w.held = w.held[1:]
+		silence := clock.System().Now().Sub(w.acked)
+
+		w.mu.Unlock()
+		q.takeTurn(w, silence)
+		w.mu.Lock()
+	}
+
+	w.serving = false
+	w.resumeLocked()
+}
+
+// takeTurn sends the batch for which q has waited in a window. silence is the time since its last success.
+func (q *queue) takeTurn(w *window, silence time.Duration) {
+	q.mu.Lock()
+
+	// Records that waited behind other partitions have not waited for a leader, so that time must not expire them.
+	advanced := q.p.env.Clock.Now().Add(-silence)
+	if q.mu.last == nil && advanced.After(q.mu.advanced) {
+		q.mu.advanced = advanced
+	}
+
+	q.mu.awaitsTurn = false
+	q.mu.turnIn = w
+	out := q.pumpLocked(nil)
+	q.mu.turnIn = nil
+	q.unlock(out)
+}
+
+// enterWindowLocked returns room to send b to a node, or a new batch if b is nil. It returns nil if q must wait.
+func (q *queue) enterWindowLocked(to Target, b *pendingBatch) *flight {
+	var least, most int
+	if b != nil {
+		least = b.size
+	} else {
+		least = q.mu.calls[0].size
+		most = min(int(q.waiting.Load()), q.limit())
+	}
+
+	w := q.linkLocked(to.Node).window // node 0 is this node
+	f := w.enter(q, max(least, 1), most, q.mu.turnIn == w)
+	q.mu.turnIn = nil
+	q.mu.awaitsTurn = f == nil
+	return f
+}
