@@ -2,13 +2,16 @@ package queue
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/stelelog/stele/internal/invalid"
+	"github.com/stelelog/stele/internal/once"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/access"
+	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
@@ -22,6 +25,7 @@ func Internals() access.Queues[Queue, Config, Job] {
 		List:     (*Queue).list,
 
 		PeekConfig: (*Queue).peekConfig,
+		SwapConfig: (*Queue).swapConfig,
 		HasLetters: (*Queue).hasLetters,
 	}
 }
@@ -47,6 +51,33 @@ func (q *Queue) config(ctx context.Context) (_ Config, err error) {
 		}
 	}
 	return Config{}, ErrNotFound
+}
+
+func (q *Queue) swapConfig(from, to Config) func(context.Context) error {
+	var ticket once.Ticket
+	return func(ctx context.Context) (err error) {
+		defer q.annotate(&err, "configure")
+		op, err := q.updateOp(ctx, to)
+		if err != nil {
+			return err
+		}
+
+		isUnchanged := func() error {
+			current, err := q.config(ctx)
+			if err == nil && current != from {
+				return ext.ErrConflict
+			}
+			return err
+		}
+		_, err = ext.ChangeIf(ctx, q.service.host, &ticket, isUnchanged, q.service.withTicket(q.home, op))
+		if errors.Is(err, ext.ErrConflict) {
+			return metastore.ErrStale
+		}
+		if err != nil {
+			return err
+		}
+		return q.service.awaitSynced(ctx, q.home)
+	}
 }
 
 func (q *Queue) backlogs(ctx context.Context) (_ []access.Backlog, err error) {

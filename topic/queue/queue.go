@@ -132,27 +132,35 @@ func (q *Queue) Status(ctx context.Context) (s Status, err error) {
 // topic, metastore.ErrTopicNotFound.
 func (q *Queue) SetConfig(ctx context.Context, cfg Config) (err error) {
 	defer q.annotate(&err, "configure")
-	settings, err := cfg.settings(q.topic, q.settings.Name)
+	op, err := q.updateOp(ctx, cfg)
 	if err != nil {
-		return err
-	}
-	if err := q.service.require(ctx, queuestate.V2); err != nil {
-		return err
-	}
-	if err := q.service.admit(ctx, settings); err != nil {
 		return err
 	}
 
 	old, unread := q.peekConfig(ctx) // only for the log, so it does not fail the call
 
-	op := queuestate.Op{Kind: queuestate.Update, Queue: q.id, Definitions: []queuestate.Definition{{Settings: settings}}}
 	if _, err := q.service.change(ctx, q.home, op); err != nil {
 		return err
 	}
 	if unread == nil {
-		q.logResets(old, cfg, configOf(settings))
+		q.logResets(old, cfg, configOf(op.Definitions[0].Settings))
 	}
 	return q.service.awaitSynced(ctx, q.home)
+}
+
+// updateOp validates a configuration, and returns the operation that sets it.
+func (q *Queue) updateOp(ctx context.Context, cfg Config) (queuestate.Op, error) {
+	settings, err := cfg.settings(q.topic, q.settings.Name)
+	if err != nil {
+		return queuestate.Op{}, err
+	}
+	if err := q.service.require(ctx, queuestate.V2); err != nil {
+		return queuestate.Op{}, err
+	}
+	if err := q.service.admit(ctx, settings); err != nil {
+		return queuestate.Op{}, err
+	}
+	return queuestate.Op{Kind: queuestate.Update, Queue: q.id, Definitions: []queuestate.Definition{{Settings: settings}}}, nil
 }
 
 // Replay restarts the queue at a position in every partition. Records from there

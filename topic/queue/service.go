@@ -332,10 +332,15 @@ func (s *Service) callIn(ctx context.Context, f queuestate.Format, to ext.Partit
 
 // tryChange sends an operation that must take effect at most once; see ext.Change.
 func (s *Service) tryChange(ctx context.Context, to ext.Partition, op queuestate.Op) ([]byte, error) {
-	return ext.Change(ctx, s.host, func(ticket once.Ticket) ext.Request {
+	return ext.Change(ctx, s.host, s.withTicket(to, op))
+}
+
+// withTicket returns a function that makes the request for an operation with a ticket.
+func (s *Service) withTicket(to ext.Partition, op queuestate.Op) func(once.Ticket) ext.Request {
+	return func(ticket once.Ticket) ext.Request {
 		op.Ticket = ticket
 		return newRequest(s.format(), to, 0, op)
-	})
+	}
 }
 
 // change is tryChange that starts over after a conflict.

@@ -27,19 +27,14 @@ import (
 	"github.com/stelelog/stele/topic/queue"
 )
 
-const (
-	// versionWait is how long a new node waits for a new cluster to agree on its version.
-	versionWait = 3 * time.Second
-	// attemptTime bounds an attempt to change settings, and so how long the caller waits for it.
-	attemptTime = 3 * time.Second
-)
+// attemptTime bounds an attempt to change settings, and so how long the caller waits for it.
+const attemptTime = 3 * time.Second
 
 // A Declarer serves one node. It is safe for concurrent use.
 type Declarer struct {
 	Topics *topic.Manager
 	Queues *queue.Service
 
-	settled sync.Once
 	pending sync.Map // setting key to the *context.CancelFunc of its background change
 }
 
@@ -55,30 +50,15 @@ type target[C any] struct {
 	read         func(context.Context) (C, error)
 	// peek, if not nil, is like read but wakes no partition. It needs a request to another node.
 	peek func(context.Context) (C, error)
-	// write replaces the configuration from with to. It may return errChanged.
-	write func(ctx context.Context, from, to C) error
+	// swap returns a function that replaces the configuration from with to, or else returns metastore.ErrStale.
+	// That function is called again after an error that may pass.
+	swap func(from, to C) func(context.Context) error
+	// unfinished is the change that the last attempt began and could not finish, or nil.
+	unfinished *change
 	// hold, if not nil, names the fields that must keep their current value for now, and says why.
 	hold    func(ctx context.Context, current, declared C) (names []string, why string)
 	held    []string // its last result
 	whyHeld string
-}
-
-var errChanged = raftlog.Retry(errors.New("the settings were changed concurrently"))
-
-// awaitVersion gives a new cluster time to agree on its version, once.
-func (d *Declarer) awaitVersion(ctx context.Context) {
-	d.settled.Do(func() {
-		env := d.Topics.Internals().Env()
-		ctx, cancel := clock.WithTimeout(ctx, env.Clock, versionWait)
-		defer cancel()
-		for ctx.Err() == nil {
-			_, changed := env.Meta.Watch()
-			if env.Meta.ClusterVersion() > 1 {
-				return
-			}
-			_ = clock.Sleep(ctx, env.Clock, versionWait, changed)
-		}
-	})
 }
 
 func needsVersion5(err error) bool {
@@ -88,7 +68,6 @@ func needsVersion5(err error) bool {
 
 // Topic implements stele.Node.EnsureTopic.
 func (d *Declarer) Topic(ctx context.Context, name string, cfg topicConfig) (metastore.Topic, error) {
-	d.awaitVersion(ctx)
 	t, err := d.Topics.CreateTopic(ctx, name, cfg)
 	isNew := false
 	if needsVersion5(err) {
@@ -131,19 +110,8 @@ func (d *Declarer) Topic(ctx context.Context, name string, cfg topicConfig) (met
 			}
 			return now.Config, err
 		},
-		write: func(ctx context.Context, from, to topicConfig) error {
-			var changed error
-			_, err := meta.UpdateTopic(ctx, t.Incarnation, func(c *topicConfig) {
-				changed = errChanged
-				if *c == from {
-					*c = to
-					changed = nil
-				}
-			})
-			if err != nil {
-				return err
-			}
-			return changed
+		swap: func(from, to topicConfig) func(context.Context) error {
+			return func(ctx context.Context) error { return swapTopic(ctx, meta, t.Incarnation, from, to) }
 		},
 	})
 
@@ -163,7 +131,6 @@ func (d *Declarer) describe(ctx context.Context, name string) (metastore.Topic, 
 
 // Queue implements stele.Node.EnsureQueue.
 func (d *Declarer) Queue(ctx context.Context, topicName, name string, cfg queue.Config) (*queue.Queue, error) {
-	d.awaitVersion(ctx)
 	t, err := d.describe(ctx, topicName)
 	if err != nil {
 		return nil, err
@@ -210,9 +177,9 @@ func (d *Declarer) Queue(ctx context.Context, topicName, name string, cfg queue.
 			s, err := q.Status(ctx)
 			return s.Config, err
 		},
-		peek:  func(ctx context.Context) (queue.Config, error) { return queue.Internals().PeekConfig(q, ctx) },
-		write: letters.write,
-		hold:  letters.hold,
+		peek: func(ctx context.Context) (queue.Config, error) { return queue.Internals().PeekConfig(q, ctx) },
+		swap: letters.swap,
+		hold: letters.hold,
 	})
 	if err != nil {
 		return nil, err
@@ -239,6 +206,9 @@ func follow[C any](ctx context.Context, d *Declarer, t target[C]) error {
 		ctx, cancel := clock.WithTimeout(ctx, env.Clock, attemptTime)
 		defer cancel()
 		p, err := t.apply(ctx, env.Meta, log)
+		if errors.Is(err, metastore.ErrStale) {
+			err = errChanged
+		}
 		left = p.pending
 		if err == nil && !env.Meta.IsMirror() {
 			left = slices.DeleteFunc(left, func(name string) bool { return slices.Contains(p.changed, name) })
@@ -299,6 +269,10 @@ func (t *target[C]) compare(fields []field[C], current C, setting string) plan[C
 
 // apply makes one attempt to bring the settings in line with the declaration.
 func (t *target[C]) apply(ctx context.Context, meta *metastore.Store, log *zap.Logger) (p plan[C], err error) {
+	if err := t.finishChange(ctx, meta, log); err != nil {
+		return p, err
+	}
+
 	if err := meta.Barrier(ctx); err != nil {
 		return p, err
 	}
@@ -330,19 +304,23 @@ func (t *target[C]) apply(ctx context.Context, meta *metastore.Store, log *zap.L
 	if err := meta.Require(since.Declarations); err != nil {
 		return p, err
 	}
-	if len(p.changed) > 0 {
-		setting = p.during.Encode(t.incarnation)
-		if err := meta.SetSetting(ctx, key, setting); err != nil {
-			return p, err
-		}
-		if err := t.write(ctx, current, p.config); err != nil {
-			return p, err
-		}
-		log.Info("applied the declared settings", zap.Strings("settings", p.changed))
-	}
+
+	// The record is swapped too, or a late request could bring back an older one.
 	t.recorded = p.after.Encode(t.incarnation)
-	if t.recorded != setting {
-		err = meta.SetSetting(ctx, key, t.recorded)
+	switch {
+	case len(p.changed) > 0:
+		c := &change{
+			fields: p.changed,
+			write:  t.swap(current, p.config),
+			during: p.during.Encode(t.incarnation),
+			after:  t.recorded,
+		}
+		if err = meta.SwapSetting(ctx, key, setting, c.during); err == nil {
+			t.unfinished = c
+			err = t.finishChange(ctx, meta, log)
+		}
+	case t.recorded != setting:
+		err = meta.SwapSetting(ctx, key, setting, t.recorded)
 	}
 	return p, err
 }

@@ -48,14 +48,17 @@ func leavesTopic(from, to queue.Config) bool {
 	return from.DeadLetter != "" && from.DeadLetter != to.DeadLetter
 }
 
-// write implements target.write.
-func (g *letterGuard) write(ctx context.Context, from, to queue.Config) error {
-	if leavesTopic(from, to) { // a queue's leader of release 0.7.0 or older does not enter the topic itself
-		if err := g.former.Add(ctx, from.DeadLetter); err != nil {
-			return err
+// swap implements target.swap.
+func (g *letterGuard) swap(from, to queue.Config) func(context.Context) error {
+	write := queue.Internals().SwapConfig(g.queue, from, to)
+	return func(ctx context.Context) error {
+		if leavesTopic(from, to) { // a queue's leader of release 0.7.0 or older does not enter the topic itself
+			if err := g.former.Add(ctx, from.DeadLetter); err != nil {
+				return err
+			}
 		}
+		return write(ctx)
 	}
-	return g.queue.SetConfig(ctx, to)
 }
 
 // frozen returns fields, of which only an operator may change the named ones.

@@ -282,6 +282,19 @@ func setupChanges() []change {
 			traits: sample | membersOnly,
 		},
 		{
+			name:  "Node.EnsureQueue changed",
+			setup: func(w *trial) { must(w.Current().EnsureQueue(w.Ctx, w.name, w.name, stele.QueueConfig{})) },
+			do: func(w *trial, ctx context.Context, n *stele.Node) error {
+				return errOf(n.EnsureQueue(ctx, w.name, w.name, stele.QueueConfig{Visibility: time.Hour}))
+			},
+			done: func(w *trial) bool {
+				time.Sleep(4 * time.Second) // an attempt in the background begins after 1 s, and may take 3 s
+				return w.status().Config.Visibility == time.Hour
+			},
+			undo:   func(w *trial) { w.NoError(w.queue(w.Current()).SetConfig(w.Ctx, stele.QueueConfig{})) },
+			traits: membersOnly | repeated,
+		},
+		{
 			name: "Replica.Load",
 			do:   (*trial).loadNote,
 			done: (*trial).noted,

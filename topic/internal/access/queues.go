@@ -15,6 +15,9 @@ type Queues[Queue, Config, Job any] struct {
 	Config func(q *Queue, ctx context.Context) (Config, error)
 	// PeekConfig is like Config, but wakes no replica. Its result may be stale.
 	PeekConfig func(q *Queue, ctx context.Context) (Config, error)
+	// SwapConfig returns a function that replaces the configuration from with to, or else returns
+	// metastore.ErrStale. Repeated calls, which must not be concurrent, make the change at most once.
+	SwapConfig func(q *Queue, from, to Config) func(context.Context) error
 	// HasLetters reports whether dead letters of q wait in a topic, which need not be its current dead-letter topic.
 	HasLetters func(q *Queue, ctx context.Context, topic string) (bool, error)
 	// Backlogs returns what q has left to do in each partition.
