@@ -1,8 +1,12 @@
 package admin_test
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
+	"io"
+	"net"
+	"net/http/httptest"
 	"testing"
 	"time"
 
@@ -26,7 +30,8 @@ func TestUpload(t *testing.T) {
 
 		abandoned := begin()
 		get[api.Upload](h, abandoned+" "+file[:half])
-		time.Sleep(3 * time.Minute)
+		h.Allow(time.Hour)
+		time.Sleep(16 * time.Minute)
 		_, body := h.do(fmt.Sprintf("%s?offset=%d %s", abandoned, half, file[half:]), bearer)
 		require.Contains(h, body, "no piece of the upload came")
 		require.Len(h, get[[]api.TopicAnswer](h, "GET /topics"), 1)
@@ -50,6 +55,44 @@ func TestUpload(t *testing.T) {
 		}
 		status, body := h.do("POST /restore/uploads", bearer)
 		require.Equal(h, 503, status, body)
+	})
+}
+
+// A connRecorder passes read deadlines on to a connection, as a server does.
+type connRecorder struct {
+	*httptest.ResponseRecorder
+	conn net.Conn
+}
+
+func (r connRecorder) SetReadDeadline(t time.Time) error { return r.conn.SetReadDeadline(t) }
+
+func TestARestoreWaitsForItsSenderUnlessItIsCanceled(t *testing.T) {
+	withHost(t, func(h *host) {
+		h.Create("t", stele.TopicConfig{})
+		_, file := h.do("POST /backup", bearer)
+
+		restore := func(ctx context.Context) (status int, took time.Duration) {
+			body, sender := net.Pipe()
+			defer body.Close()
+			defer time.AfterFunc(45*time.Second, func() {
+				_, _ = io.WriteString(sender, file)
+				sender.Close()
+			}).Stop()
+
+			w := connRecorder{httptest.NewRecorder(), body}
+			r := httptest.NewRequestWithContext(ctx, "POST", "http://localhost/ops/stele/restore?rename=t=u", body)
+			r.Header.Set("Authorization", "Bearer "+token)
+			began := time.Now()
+			h.mux.ServeHTTP(w, r)
+			return w.Code, time.Since(began)
+		}
+
+		status, took := restore(h.Within(time.Second))
+		require.NotEqual(h, 200, status)
+		require.Equal(h, time.Second, took)
+
+		status, _ = restore(h.Ctx)
+		require.Equal(h, 200, status)
 	})
 }
 

@@ -30,13 +30,14 @@ const partial = ".partial"
 // Create syncs the file and its folders. The file system must support hard links. For a cluster of several
 // machines, all must mount the same directory, and run as the same user, who alone may read the files.
 //
-// Once the store has written to the directory, its calls fail while that is missing or empty, as after an unmount.
+// Once the store has read or written an object, its calls fail while the directory is missing or empty,
+// as after an unmount.
 func Dir(path string) Store { return &dir{root: filepath.Clean(path)} }
 
 type dir struct {
 	root  string
 	swept sync.Once
-	used  atomic.Bool // Create has put something in root, which the store never empties
+	used  atomic.Bool // root has held an object, and the store never empties it
 }
 
 // mounted fails if the directory has vanished. To create it again would put objects where the next mount
@@ -172,6 +173,9 @@ func (d *dir) Get(_ context.Context, key string) ([]byte, error) {
 		return nil, err
 	}
 	data, err := os.ReadFile(path)
+	if err == nil {
+		d.used.Store(true)
+	}
 	return data, d.unlessUnmounted(err)
 }
 

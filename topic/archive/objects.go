@@ -19,6 +19,8 @@ const (
 	// partsAtOnce and manifestsAtOnce bound the objects of one backup or restore that are in transit.
 	partsAtOnce     = 2
 	manifestsAtOnce = 16
+	// bytesAtOnce lets a restore read more parts at once if they are small.
+	bytesAtOnce = partsAtOnce * partBytes
 )
 
 // errTaken reports that another manifest has the number.
@@ -147,40 +149,89 @@ func (u *uploader) flush() {
 
 // content yields the bytes of a backup.
 func (c *client) content(ctx context.Context, f folder, m *manifest) iter.Seq2[[]byte, error] {
-	return func(yield func([]byte, error) bool) {
-		for data, err := range prefetch(ctx, m.parts, partsAtOnce, func(ctx context.Context, i uint64) ([]byte, error) {
-			return c.get(ctx, f.part(part{m.number, m.id, i}), partBytes)
-		}) {
-			if !yield(data, err) || err != nil {
+	return readAhead(ctx, bytesAtOnce, c.pieces(f, m))
+}
+
+// pieces yields the reads of a backup's parts and tail. They weigh their size in bytes.
+func (c *client) pieces(f folder, m *manifest) iter.Seq[read[[]byte]] {
+	const least = bytesAtOnce / manifestsAtOnce // which bounds their number
+
+	return func(yield func(read[[]byte]) bool) {
+		for i := range m.parts {
+			size := partBytes
+			if i == m.parts-1 {
+				size = int(min(max(m.Bytes-int64(i)*partBytes, least), partBytes))
+			}
+			get := func(ctx context.Context) ([]byte, error) {
+				return c.get(ctx, f.part(part{m.number, m.id, i}), partBytes)
+			}
+			if !yield(read[[]byte]{size, get}) {
 				return
 			}
 		}
-		yield(m.tail, nil)
+
+		if len(m.tail) > 0 {
+			yield(read[[]byte]{least, func(context.Context) ([]byte, error) { return m.tail, nil }})
+		}
 	}
 }
 
 // prefetch yields get(0) to get(n-1), and runs a number of those calls ahead. It stops after an error.
 func prefetch[T any](ctx context.Context, n uint64, ahead int, get func(context.Context, uint64) (T, error)) iter.Seq2[T, error] {
+	return readAhead(ctx, ahead, func(yield func(read[T]) bool) {
+		for i := range n {
+			if !yield(read[T]{1, func(ctx context.Context) (T, error) { return get(ctx, i) }}) {
+				return
+			}
+		}
+	})
+}
+
+// A read gets one value for readAhead.
+type read[T any] struct {
+	weight int
+	get    func(context.Context) (T, error)
+}
+
+// readAhead yields the results of reads in order, and stops after an error. It runs reads concurrently while
+// those that are not yet consumed weigh at most limit, which no single one may exceed.
+func readAhead[T any](ctx context.Context, limit int, reads iter.Seq[read[T]]) iter.Seq2[T, error] {
 	type result struct {
-		value T
-		err   error
+		weight int
+		value  T
+		err    error
 	}
 	return func(yield func(T, error) bool) {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 
 		var pending []chan result
-		for next := uint64(0); next < n || len(pending) > 0; pending = pending[1:] {
-			for ; next < n && len(pending) < ahead; next++ {
-				i := next
-				done := make(chan result, 1)
-				pending = append(pending, done)
-				go func() {
-					value, err := get(ctx, i)
-					done <- result{value, err}
-				}()
+		held := 0
+		yieldOldest := func() bool {
+			r := <-pending[0]
+			pending = pending[1:]
+			held -= r.weight
+			return yield(r.value, r.err) && r.err == nil
+		}
+
+		for next := range reads {
+			for held+next.weight > limit {
+				if !yieldOldest() {
+					return
+				}
 			}
-			if r := <-pending[0]; !yield(r.value, r.err) || r.err != nil {
+
+			done := make(chan result, 1)
+			pending = append(pending, done)
+			held += next.weight
+			go func() {
+				value, err := next.get(ctx)
+				done <- result{next.weight, value, err}
+			}()
+		}
+
+		for len(pending) > 0 {
+			if !yieldOldest() {
 				return
 			}
 		}

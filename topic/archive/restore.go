@@ -24,6 +24,8 @@ import (
 // reads the last full backup before the point and the increments since. If that backup is damaged, it starts
 // over from an older one, and still restores the same point. Only the History and Number of p are used. Its
 // errors are those of [Find] and backup.Restore.
+//
+// Once it has begun to copy, it waits up to ten minutes for a store that fails, and continues where it was.
 func Restore(ctx context.Context, node *stele.Node, store Store, p Point, cfg backup.RestoreConfig) (backup.Summary, error) {
 	c, err := newClient(store, readPatience)
 	if err != nil {
@@ -143,18 +145,23 @@ func (m member) choosePoint(ctx context.Context, c *client, q Query, whole bool)
 
 // NewReader returns the full backup and the increments that restore a point, back to back, in the format of
 // package backup. Reads fail once ctx has ended. The caller must close it, and not during a read.
+// A read waits for a failing store as [Restore] does.
 //
 // If an older full backup could take its place, NewReader reads the newer one once to check it.
 func NewReader(ctx context.Context, store Store, p Point) (io.ReadCloser, error) {
-	chain, err := open(ctx, store, p)
+	s, err := checkedSource(ctx, store, p)
+	if err != nil {
+		return nil, err
+	}
+	chain, err := s.open(ctx)
 	if err != nil {
 		return nil, err
 	}
 	return chain, nil
 }
 
-// open returns the backups that restore p, for a caller that cannot start over.
-func open(ctx context.Context, store Store, p Point) (*archiving.Chain, error) {
+// checkedSource returns the source of p, for a caller that cannot start over.
+func checkedSource(ctx context.Context, store Store, p Point) (*source, error) {
 	c, err := newClient(store, readPatience)
 	if err != nil {
 		return nil, err
@@ -167,7 +174,7 @@ func open(ctx context.Context, store Store, p Point) (*archiving.Chain, error) {
 	if _, err := s.skipDamaged(ctx); err != nil {
 		return nil, err
 	}
-	return s.open(ctx)
+	return &s, nil
 }
 
 // A source reads the backups that restore a point.
@@ -192,7 +199,7 @@ func (s *source) open(ctx context.Context) (*archiving.Chain, error) {
 			return nil, err
 		}
 	}
-	chain, err := s.chain(ctx, s.h, s.root, s.point.Number)
+	chain, err := s.chainToRestore(ctx, chainSpan{s.h, s.root, s.point.Number})
 	s.opened = err == nil
 	return chain, err
 }
@@ -226,40 +233,6 @@ func (s *source) skipDamaged(ctx context.Context) (moved bool, _ error) {
 		moved = true
 	}
 	return moved, nil
-}
-
-// chain returns the full backup of point root, and the increments up to point n.
-func (c *client) chain(ctx context.Context, h *inventory, root, n uint64) (*archiving.Chain, error) {
-	folderOf := func(n uint64) folder {
-		if n == root && h.bases[n] != nil {
-			return basesOf(h.history)
-		}
-		return pointsOf(h.history)
-	}
-
-	last, err := c.manifest(ctx, folderOf(n), n)
-	if err != nil {
-		return nil, err
-	}
-
-	all := func(yield func([]byte, error) bool) {
-		for m, err := range prefetch(ctx, n-root+1, manifestsAtOnce, func(ctx context.Context, i uint64) (*manifest, error) {
-			return c.manifest(ctx, folderOf(root+i), root+i)
-		}) {
-			if err != nil {
-				yield(nil, err)
-				return
-			}
-			for data, err := range c.content(ctx, folderOf(m.number), m) {
-				if !yield(data, err) || err != nil {
-					return
-				}
-			}
-		}
-	}
-
-	head := func() io.ReadCloser { return newStream(c.content(ctx, folderOf(n), last)) }
-	return &archiving.Chain{ReadCloser: newStream(all), Head: head, Cursor: last.Cursor}, nil
 }
 
 // Verify reads every point and full backup of a history, and checks their checksums, structure and order. It
@@ -323,7 +296,7 @@ func (c *client) verifyFrom(ctx context.Context, h *inventory, points []uint64) 
 
 // verify checks the full backup of point root, and the increments up to point n.
 func (c *client) verify(ctx context.Context, h *inventory, root, n uint64) error {
-	chain, err := c.chain(ctx, h, root, n)
+	chain, err := c.chain(ctx, chainSpan{h, root, n})
 	if err == nil {
 		defer chain.Close()
 		_, err = backup.Verify(chain)
@@ -340,7 +313,12 @@ func (c *client) verify(ctx context.Context, h *inventory, root, n uint64) error
 // stele.ErrTopicNotFound if the point lacks the topic.
 func Records(ctx context.Context, store Store, p Point, topic string) iter.Seq2[stele.TopicRecord, error] {
 	return func(yield func(stele.TopicRecord, error) bool) {
-		chain, err := open(ctx, store, p)
+		s, err := checkedSource(ctx, store, p)
+		if err != nil {
+			yield(stele.TopicRecord{}, err)
+			return
+		}
+		chain, err := s.chain(ctx, chainSpan{s.h, s.root, p.Number})
 		if err != nil {
 			yield(stele.TopicRecord{}, err)
 			return

@@ -115,7 +115,7 @@ func redact(text string) string {
 }
 
 const (
-	// writePatience and readPatience are how long the writer and a restore repeat a failed request.
+	// writePatience and readPatience are how long the writer and a reader repeat a failed request.
 	writePatience = 3 * time.Second
 	readPatience  = 30 * time.Second
 	// longPatience replaces writePatience where a failure would waste the work on a large backup.

@@ -121,9 +121,9 @@ func TestCleanupSparesARunningRestoreOrFailsIt(t *testing.T) {
 	run(t, 1, brief, func(s *site) {
 		s.busy(time.Minute)
 		p, c := s.find(Query{Number: 2}), s.archivers[0].store
-		slow, err := open(s.Ctx, s.store, p)
+		slow, err := NewReader(s.Ctx, s.store, p)
 		require.NoError(s, err)
-		slower, err := open(s.Ctx, s.store, p)
+		slower, err := NewReader(s.Ctx, s.store, p)
 		require.NoError(s, err)
 		s.busy(time.Minute + 50*time.Second) // the point has been older than Keep for longer than Keep
 		s.OK(backup.Verify(slow))

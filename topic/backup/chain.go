@@ -75,7 +75,8 @@ type chain struct {
 	skim        bool // skip the batches; all readers are io.Seekers
 	archives    int
 	bytes, lost int64
-	incremental bool // the first backup is
+	incremental bool          // the first backup is
+	progress    *restoreMeter // counts the bytes that are read; may be nil
 
 	header  header
 	state   state
@@ -129,7 +130,7 @@ func (c *chain) read(readers []io.Reader) error {
 	}
 
 	for _, r := range readers {
-		buffered := bufio.NewReader(r)
+		buffered := bufio.NewReader(c.progress.count(r))
 		for {
 			c.archives++
 			f := frameReader{r: buffered, number: c.archives}

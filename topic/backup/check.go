@@ -46,6 +46,8 @@ func (r *restore) charge(offsets storage.Offset, bytes int) error {
 func (r *restore) preview(ctx context.Context, archives []io.Reader) error {
 	if len(archives) == 1 {
 		if known, ok := archives[0].(*archiving.Chain); ok {
+			r.progress.size = known.Size
+			r.progress.outage = known.Outage
 			c, err := readHead(known)
 			if err != nil {
 				return err
@@ -71,6 +73,8 @@ func (r *restore) preview(ctx context.Context, archives []io.Reader) error {
 	if err := c.read(archives); err != nil {
 		return err
 	}
+	size := c.bytes
+	r.progress.size = func() int64 { return size }
 
 	for i, a := range archives {
 		if _, err := a.(io.Seeker).Seek(starts[i], io.SeekStart); err != nil {

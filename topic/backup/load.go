@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"io"
+	"sync"
 
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sync/semaphore"
@@ -48,8 +49,12 @@ func (t *tail) extend(batches []byte) access.Chunk {
 
 // load reads the chain into staged topics, and returns the first error of either side.
 func (r *restore) load(ctx context.Context, archives []io.Reader) error {
+	var reporting sync.WaitGroup
+	defer reporting.Wait()
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+	reporting.Go(func() { r.reportProgress(ctx) })
+
 	r.loads, r.loading = errgroup.WithContext(ctx)
 	r.sending = semaphore.NewWeighted(maxSending)
 

@@ -62,7 +62,7 @@ type RestoreConfig struct {
 // If the node crashes, the hidden topics keep their names and disk space until Restore
 // is repeated on any node or they are deleted with DeleteTopic. Of two concurrent
 // restores to one name, at most one succeeds. Restore fails if a partition is
-// unavailable for a minute.
+// unavailable for a minute. It logs its progress every ten seconds.
 //
 // If all readers are files or *bytes.Reader, Restore checks the chain against the cluster before it
 // loads any record. Other readers give the same result, but only once they end, because a later
@@ -106,6 +106,7 @@ func (c *cluster) restore(
 	r := &restore{cluster: c, cfg: cfg, staged: map[string]*stagedTopic{}}
 	r.chain.sink = r
 	r.chain.keep = true
+	r.chain.progress = &r.progress
 
 	if err = withoutEffect(r.fill(ctx, archives)); err == nil {
 		err = publish(ctx, r.incarnations()...)
@@ -130,11 +131,12 @@ func (c *cluster) restore(
 // A restore is one call of Restore.
 type restore struct {
 	*cluster
-	cfg    RestoreConfig
-	chain  chain
-	staged map[string]*stagedTopic // by name in the backup
-	owners map[string]string       // the topic of each store of postponed tasks, by names in the backup
-	last   *trailer                // of the last backup, if that is known in advance
+	cfg      RestoreConfig
+	chain    chain
+	progress restoreMeter
+	staged   map[string]*stagedTopic // by name in the backup
+	owners   map[string]string       // the topic of each store of postponed tasks, by names in the backup
+	last     *trailer                // of the last backup, if that is known in advance
 
 	refused map[string]error // why topics of the current backup are left out; see refusal.go
 

@@ -3,6 +3,7 @@
 package drills
 
 import (
+	"bytes"
 	"errors"
 	"flag"
 	"io"
@@ -35,6 +36,24 @@ var restoreDrills = []drill{
 		go func() { prepared <- d.Prepare(t.Context(), nil) }()
 		t.Cleanup(func() { require.NoError(t, errors.Join(<-prepared, d.Stop(nil))) })
 		return d.Node, func() { require.NoError(t, archive.Init(t.Context(), archive.Dir(store), "stele")) }
+	}},
+	{code: "restore_waiting", detail: "it has read 10 bytes", cause: func(t *testing.T) (*stele.Node, func()) {
+		f := feature.Start(t, 1)
+		f.Allow(time.Hour)
+		f.Create("t", stele.TopicConfig{})
+		var file bytes.Buffer
+		f.OK(backup.Write(f.Ctx, f.Node(0), &file, backup.Config{}))
+
+		source, sender := io.Pipe()
+		restored := make(chan error, 1)
+		go func() {
+			restored <- feature.ErrOf(backup.Restore(f.Ctx, f.Node(0), backup.RestoreConfig{Rename: map[string]string{"t": "u"}}, source))
+		}()
+		f.OK(sender.Write(file.Next(10)))
+		return f.Node(0), func() {
+			f.OK(file.WriteTo(sender))
+			require.NoError(t, errors.Join(sender.Close(), <-restored))
+		}
 	}},
 	{code: "archive_refused", detail: "stele archive init", cause: func(t *testing.T) (*stele.Node, func()) {
 		a := newArchived(t, 1, archive.Config{})

@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/admin/internal/client"
 	"github.com/stelelog/stele/topic/archive"
+	"github.com/stelelog/stele/topic/internal/access/archiving"
 )
 
 func runArchive(ctx context.Context, args []string, con console) error {
@@ -262,20 +263,22 @@ func runRestoreArchive(ctx context.Context, args []string, con console) error {
 			return err
 		}
 
-		return f.sendArchives(ctx, c, options(), func() (io.ReadCloser, error) {
-			chain, err := archive.NewReader(ctx, store, p)
+		return f.sendArchives(ctx, c, options(), func(ctx context.Context) (source, error) {
+			reader, err := archive.NewReader(ctx, store, p)
 			if err != nil {
-				return nil, err
+				return source{}, err
 			}
+			chain := reader.(*archiving.Chain)
 
 			// The request may outlast its response, so it must not read the chain itself.
 			body, pipe := io.Pipe()
+			context.AfterFunc(ctx, func() { body.Close() })
 			go func() {
 				defer chain.Close()
 				_, err := io.Copy(pipe, chain)
 				pipe.CloseWithError(err)
 			}()
-			return body, nil
-		}, 0, p.Time)
+			return source{Reader: body, size: chain.Size, outage: chain.Outage}, nil
+		}, p.Time)
 	})
 }

@@ -59,7 +59,7 @@ func runBackup(ctx context.Context, args []string, con console) error {
 
 		var s backup.Summary
 		err = createFile(ctx, *out, func(w io.Writer) (err error) {
-			m := startMeter(con.err, "received", io.TeeReader(response.Body, w), 0)
+			m := startMeter(con.err, "received", source{Reader: io.TeeReader(response.Body, w)})
 			defer m.stop()
 			s, err = backup.Verify(m)
 			if response.Trailer.Get(api.BackupError) != "" {
@@ -125,27 +125,28 @@ func runRestore(ctx context.Context, args []string, con console) error {
 	if err != nil {
 		return err
 	}
-	open := func() (io.ReadCloser, error) { return io.NopCloser(files.reader()), nil }
-	return f.sendArchives(ctx, c, query(), open, s.Bytes, s.Time)
+	open := func(context.Context) (source, error) { return files.source(), nil }
+	return f.sendArchives(ctx, c, query(), open, s.Time)
 }
 
-// sendArchives has a node restore the backups that open gives, which were taken at a time. size is
-// 0 if it is unknown. If a proxy refuses so large a body, it opens them again and sends pieces.
+// sendArchives has a node restore the backups that open gives, which were taken at a time. A source is
+// read until the context of open ends. If a proxy refuses so large a body, it opens them again and sends pieces.
 func (f *flags) sendArchives(
 	ctx context.Context,
 	c *client.Client,
 	query url.Values,
-	open func() (io.ReadCloser, error),
-	size int64,
+	open func(context.Context) (source, error),
 	taken time.Time,
 ) error {
 	metered := func(send func(io.Reader) error) error {
-		r, err := open()
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		r, err := open(ctx)
 		if err != nil {
 			return err
 		}
-		defer r.Close()
-		m := startMeter(f.io.err, "sent", r, size)
+
+		m := startMeter(f.io.err, "sent", r)
 		defer m.stop()
 		return send(m)
 	}
@@ -240,17 +241,17 @@ func (a *backupFiles) open(name string) error {
 	return nil
 }
 
-// reader returns the files back to back, from their start.
-func (a *backupFiles) reader() io.Reader {
+// source returns the files back to back, from their start.
+func (a *backupFiles) source() source {
 	var parts []io.Reader
 	for i, f := range a.files {
 		parts = append(parts, io.NewSectionReader(f, 0, a.sizes[i]))
 	}
-	return io.MultiReader(parts...)
+	return source{Reader: io.MultiReader(parts...), size: func() int64 { return a.total }}
 }
 
 func (a *backupFiles) verify(con console) (backup.Summary, error) {
-	m := startMeter(con.err, "verified", a.reader(), a.total)
+	m := startMeter(con.err, "verified", a.source())
 	defer m.stop()
 	return backup.Verify(m)
 }
@@ -261,6 +262,31 @@ func (a *backupFiles) close() {
 	}
 }
 
+// A source is a stream of backups.
+type source struct {
+	io.Reader
+	size   func() int64 // in bytes; nil if it is unknown
+	outage func() error // what a read waits for, or nil; the function may be nil too
+}
+
+// progress describes the state after reading n bytes in some time.
+func (s source) progress(n int64, took time.Duration) string {
+	var share, left, waiting string
+	if s.size != nil {
+		total := max(s.size(), n, 1)
+		share = fmt.Sprintf(" (%d%%)", 100*n/total)
+		left = fmt.Sprintf(", %.1f MB left", float64(total-n)/1e6)
+	}
+	if s.outage != nil {
+		if err := s.outage(); err != nil {
+			waiting = fmt.Sprintf("; waiting for the store: %v", err)
+		}
+	}
+
+	done := float64(n) / 1e6
+	return fmt.Sprintf("%.1f MB%s, %.1f MB/s%s%s", done, share, done/max(took.Seconds(), 1e-3), left, waiting)
+}
+
 // A meter is a reader that prints its progress every second, and when it is stopped.
 type meter struct {
 	r    io.Reader
@@ -268,8 +294,8 @@ type meter struct {
 	stop func()
 }
 
-// startMeter starts a meter. total is the size of r, or 0 if it is unknown.
-func startMeter(w io.Writer, verb string, r io.Reader, total int64) *meter {
+// startMeter starts a meter.
+func startMeter(w io.Writer, verb string, r source) *meter {
 	stop := make(chan struct{})
 	stopped := make(chan struct{})
 	began := time.Now()
@@ -284,12 +310,7 @@ func startMeter(w io.Writer, verb string, r io.Reader, total int64) *meter {
 			case <-time.After(time.Second):
 			}
 
-			n := m.n.Load()
-			share := ""
-			if total > 0 {
-				share = fmt.Sprintf(" (%d%%)", 100*n/total)
-			}
-			fmt.Fprintf(w, "%s %.1f MB%s, %.1f MB/s\n", verb, float64(n)/1e6, share, float64(n)/1e6/max(time.Since(began).Seconds(), 1e-3))
+			fmt.Fprintln(w, verb, r.progress(m.n.Load(), time.Since(began)))
 		}
 	}()
 	return m

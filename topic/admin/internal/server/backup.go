@@ -10,6 +10,7 @@ import (
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/auth"
 	"github.com/stelelog/stele/topic/backup"
+	"github.com/stelelog/stele/topic/internal/access/archiving"
 )
 
 const backupType = "application/octet-stream"
@@ -28,6 +29,10 @@ func backupOps() []declaration {
 // maxCursor bounds the body of a backup request, in bytes.
 const maxCursor = 44 << 20
 
+// restorePatience is how long a node waits for more of a restore's data. The sender may be waiting for an
+// archive's store, and should be the one to give up, since it knows why.
+const restorePatience = archiving.RestorePatience + 5*time.Minute
+
 // A transfer is a request and response of any length. Only each read and write has a deadline.
 type transfer struct {
 	w       http.ResponseWriter
@@ -37,9 +42,20 @@ type transfer struct {
 
 func (t *transfer) Read(p []byte) (int, error) {
 	control := http.NewResponseController(t.w)
-	_ = control.SetReadDeadline(time.Now().Add(bodyTimeout))
+	_ = control.SetReadDeadline(time.Now().Add(restorePatience))
 	defer control.SetReadDeadline(time.Time{}) // or it would cancel the request after the body
-	return t.r.Body.Read(p)
+
+	// A node that stops must not wait that long.
+	interrupted := make(chan struct{})
+	stop := context.AfterFunc(t.r.Context(), func() {
+		defer close(interrupted)
+		_ = control.SetReadDeadline(time.Now())
+	})
+	n, err := t.r.Body.Read(p)
+	if !stop() {
+		<-interrupted // control must not be used after the handler has returned
+	}
+	return n, err
 }
 
 func (t *transfer) Write(p []byte) (int, error) {
@@ -137,7 +153,7 @@ func (s *Server) restore(_ context.Context, w http.ResponseWriter, r *http.Reque
 	}
 	ctx, cancel := s.untilStop(r)
 	defer cancel()
-	restored, err := backup.Restore(ctx, s.node, cfg, &transfer{w: w, r: r})
+	restored, err := backup.Restore(ctx, s.node, cfg, &transfer{w: w, r: r.WithContext(ctx)})
 	if err == nil {
 		writeJSON(w, http.StatusOK, api.RestoredBackup{Topics: append([]string{}, restored.Topics...)})
 	}

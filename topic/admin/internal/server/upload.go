@@ -14,11 +14,7 @@ import (
 	"github.com/stelelog/stele/topic/backup"
 )
 
-const (
-	maxUploads = 8 // of a node, including the finished ones that it remembers
-	// uploadPatience is how long a node waits for an upload's next piece.
-	uploadPatience = 2 * time.Minute
-)
+const maxUploads = 8 // of a node, including the finished ones that it remembers
 
 func uploadOps() []declaration {
 	return []declaration{
@@ -100,8 +96,8 @@ func (r *uploadReader) Read(p []byte) (int, error) {
 		case r.rest = <-r.pieces:
 		case <-r.ctx.Done():
 			return 0, errStopping
-		case <-time.After(uploadPatience):
-			return 0, fmt.Errorf("no piece of the upload came for %v", uploadPatience)
+		case <-time.After(restorePatience):
+			return 0, fmt.Errorf("no piece of the upload came for %v", restorePatience)
 		}
 	}
 	if len(r.rest) == 0 {

@@ -84,4 +84,14 @@ type Chain struct {
 	io.ReadCloser
 	Head   func() io.ReadCloser // returns the last archive
 	Cursor string               // of the last archive
+
+	// Size returns the stream's length in bytes. For a long chain it is an estimate, which improves while the
+	// stream is read. Outage returns the error of a store that a read waits for, or nil. Both are safe for
+	// concurrent use, and are set only for a restore.
+	Size   func() int64
+	Outage func() error
 }
+
+// RestorePatience is how long a restore that has begun to copy waits for its store. It is finite, so that a
+// node that has lost the store for good leaves a restore at start to the others.
+const RestorePatience = 10 * time.Minute
