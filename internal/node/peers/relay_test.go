@@ -36,6 +36,7 @@ func samples() [][]byte {
 		envelope{hop: toRelay, to: 3}.wrap([]byte{1, 2}),
 		envelope{hop: toRelay, addr: "c:1", method: "member.join"}.wrap([]byte{1}),
 		envelope{hop: toTarget, to: 3, origin: origin, method: "topic.x"}.wrap([]byte{9}),
+		probeReply{node: 1, watchable: true}.encode(),
 	}
 }
 
