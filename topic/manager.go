@@ -78,6 +78,7 @@ type Manager struct {
 	time       *clustertime.Clock
 	archiving  *archiving.Member
 	fetchers   atomic.Int64 // number of readers that share the read-ahead budget
+	extraReads atomic.Int64 // of those readers; see tap.Source.BeginExtraRead
 
 	copySlots   chan struct{} // one slot per log copy that this node is sending
 	moves       moveTracker

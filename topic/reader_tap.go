@@ -19,6 +19,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/partition"
 	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
+	"github.com/stelelog/stele/topic/record"
 )
 
 // methodAwait waits until a replica ends after an offset. See wire.EncodeAwait.
@@ -60,6 +61,19 @@ func (s tapSource) Open(t *metastore.Topic, partition uint32) tap.Log {
 func (s tapSource) Share(delta int) int {
 	return s.m.cfg.MaxPendingBytes / int(max(s.m.fetchers.Add(int64(delta)), 1))
 }
+
+func (s tapSource) BeginExtraRead() bool {
+	// The fetchers buffer a quarter of the budget. Batches arrive whole, so even the smallest read may
+	// return a full one.
+	limit := s.m.cfg.MaxPendingBytes / 4 * 3 / record.TargetBatchSize
+	if s.m.extraReads.Add(1) > int64(limit) {
+		s.EndExtraRead()
+		return false
+	}
+	return true
+}
+
+func (s tapSource) EndExtraRead() { s.m.extraReads.Add(-1) }
 
 // tapLog implements tap.Log.
 type tapLog struct {

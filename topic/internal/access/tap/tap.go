@@ -21,6 +21,10 @@ type Source interface {
 	// Share adds delta to the node's number of fetchers, and returns the bytes of
 	// the node's read-ahead budget that each may use.
 	Share(delta int) int
+	// BeginExtraRead reports whether the read-ahead budget has room for a further read from a node
+	// that the fetcher is already reading from. If so, the caller must call EndExtraRead. Neither blocks.
+	BeginExtraRead() bool
+	EndExtraRead()
 }
 
 // A Log reads one partition. It is not safe for concurrent use. All methods but

@@ -1,11 +1,11 @@
 // Package fetch merges many partitions into one sequence of records, served round-robin.
 //
-// Each partition has a goroutine that waits for records without holding a buffer. Reads from
-// one node are serialized by a lock (gate), so a node that hangs delays only the reads sent to
+// Each partition has a goroutine that waits for records without holding a buffer. Each node has
+// a gate that limits the reads from it, so a node that hangs delays only the reads sent to
 // it. The goroutine appends what it has read (a chunk) to the partition's buffer, which
 // then queues for its turn. While the Fetcher is over its memory budget, the goroutine keeps
-// the node's lock until that turn. A Fetcher therefore buffers its budget and about one chunk
-// per node, whatever the number of partitions.
+// the gate closed until that turn. A Fetcher therefore buffers its budget and the reads that
+// were in flight, whatever the number of partitions.
 package fetch
 
 import (
@@ -17,6 +17,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
@@ -41,7 +42,7 @@ type Fetcher struct {
 	turnRecords int
 	ready       chan struct{}
 	room        notify.Signal // buffered bytes were freed, or a partition's turn has begun
-	reading     atomic.Int64  // goroutines that are reading or waiting for a node's read lock
+	reading     atomic.Int64  // goroutines that are reading or waiting at a gate
 
 	// Owned by the caller of Next, which changes current with mu held.
 	current *partitionBuffer
@@ -54,12 +55,6 @@ type Fetcher struct {
 		line  []*partitionBuffer // round-robin queue of the non-empty partition buffers, except current
 		bytes int                // buffered for all partitions
 	}
-}
-
-// A gate serializes the reads from one node.
-type gate struct {
-	pass   chan struct{}
-	failed notify.Signal // a read timed out, so waiting streams choose a replica again
 }
 
 // New returns a Fetcher that has a share of the node's memory budget until lifetime ends. It delivers
@@ -76,18 +71,6 @@ func New(lifetime context.Context, source tap.Source, turnRecords int) *Fetcher 
 // share of the node's budget, because a stalled Fetcher keeps what it read when shares were
 // larger.
 func (f *Fetcher) budget() int { return f.source.Share(0) / 4 }
-
-// gate returns the lock that serializes reads from a node, and the size of the next read.
-func (f *Fetcher) gate(node storage.NodeID) (*gate, int) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.mu.gates[node] == nil {
-		f.mu.gates[node] = &gate{pass: make(chan struct{}, 1)}
-	}
-	budget := f.budget()
-	busy := len(f.mu.line) + int(f.reading.Load())
-	return f.mu.gates[node], min(budget/(len(f.mu.gates)+1), max(budget/(2*busy+1), fairRead), maxRead)
-}
 
 // A Stream describes the reading of one partition. It is immutable once started.
 type Stream struct {
@@ -202,24 +185,17 @@ func (r *run) step(ctx context.Context) error {
 	r.reading.Add(1)
 	defer r.reading.Add(-1)
 
-	g, _ := r.gate(node)
-	select {
-	case g.pass <- struct{}{}:
-	case <-g.failed.Wait():
+	t := r.enter(ctx, node)
+	if t == nil {
 		r.log = r.source.Open(r.Topic, r.Index) // forget that the node has records
-		return nil
-	case <-ctx.Done():
 		return ctx.Err()
 	}
 
-	err = r.read(ctx, node)
-	if errors.Is(err, context.DeadlineExceeded) {
-		g.failed.Broadcast()
-	}
+	err = r.read(ctx, node, t)
 	if err == nil {
 		r.awaitRoom(r.partitionBuffer)
 	}
-	<-g.pass
+	r.leave(t)
 
 	if err == nil || !request.Transient(err) {
 		r.pause = backoff.Request{}
@@ -230,10 +206,11 @@ func (r *run) step(ctx context.Context) error {
 	return nil
 }
 
-func (r *run) read(ctx context.Context, node storage.NodeID) error {
-	_, size := r.gate(node)
+func (r *run) read(ctx context.Context, node storage.NodeID, t *ticket) error {
 	from := r.at.Offset
-	got, err := r.log.Read(ctx, node, r.at, max(min(size, r.limit), minRead))
+	began := clock.System().Now()
+	got, err := r.log.Read(ctx, node, r.at, max(min(t.size, r.limit), minRead))
+	r.noteRead(t.gate, len(got.Batches), clock.System().Now().Sub(began), err)
 
 	// A stream that began at the oldest record has missed nothing, so it reports no skip.
 	if out, ok := errors.AsType[*topic.OutOfRangeError](err); ok && out.Start > from && (r.fresh || r.SkipRemoved) {

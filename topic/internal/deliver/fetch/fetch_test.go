@@ -28,13 +28,16 @@ func TestMain(m *testing.M) { testmain.Run(m) }
 // A source is a node with one topic, whose reads a test can count and disturb.
 type source struct {
 	tap.Source
-	t     *testing.T
-	topic metastore.Topic
+	t        *testing.T
+	topic    metastore.Topic
+	producer *topic.Producer
 
 	share int            // bytes; a Fetcher buffers a quarter
 	start storage.Offset // earlier records count as removed
 	hung  []uint32       // partitions on another node, which does not answer
 	read  atomic.Int64   // bytes
+
+	roundTrip time.Duration // if not 0, all partitions seem to be on another node
 }
 
 // newSource writes one batch of n records with values of size bytes to each partition.
@@ -42,12 +45,17 @@ func newSource(t *testing.T, partitions uint32, n, size int) *source {
 	c := rig.Start(t, 1, 1)
 	c.UpgradeTo(4)
 	s := &source{Source: c.Node(1).Topics.Internals(), t: t, topic: c.Create("orders", partitions), share: 64 << 20}
-	p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{Codec: topic.CodecNone})
+	s.producer = rig.NewProducer(t, c.Node(1), topic.ProducerConfig{Codec: topic.CodecNone})
 	for i := range partitions {
-		_, err := p.ProduceTo(t.Context(), "orders", i, slices.Repeat([]topic.Record{{Value: make([]byte, size)}}, n)...)
-		require.NoError(t, err)
+		s.write(i, n, size)
 	}
 	return s
+}
+
+func (s *source) write(partition uint32, n, size int) {
+	records := slices.Repeat([]topic.Record{{Value: make([]byte, size)}}, n)
+	_, err := s.producer.ProduceTo(s.t.Context(), "orders", partition, records...)
+	require.NoError(s.t, err)
 }
 
 func (s *source) Share(int) int { return s.share }
@@ -66,10 +74,14 @@ func (l log) Await(ctx context.Context, offset storage.Offset) (storage.NodeID, 
 	if l.hung {
 		return 2, nil
 	}
-	return l.Log.Await(ctx, offset)
+	node, err := l.Log.Await(ctx, offset)
+	if l.source.roundTrip > 0 {
+		node = 3
+	}
+	return node, err
 }
 
-func (l log) Read(ctx context.Context, node storage.NodeID, from ext.Position, maxBytes int) (tap.Read, error) {
+func (l log) Read(ctx context.Context, _ storage.NodeID, from ext.Position, maxBytes int) (tap.Read, error) {
 	if l.hung {
 		<-ctx.Done()
 		return tap.Read{}, ctx.Err()
@@ -77,7 +89,8 @@ func (l log) Read(ctx context.Context, node storage.NodeID, from ext.Position, m
 	if from.Offset < l.source.start {
 		return tap.Read{}, &topic.OutOfRangeError{Offset: from.Offset, Start: l.source.start, End: 1 << 20}
 	}
-	got, err := l.Log.Read(ctx, node, from, maxBytes)
+	time.Sleep(l.source.roundTrip)
+	got, err := l.Log.Read(ctx, l.source.Env().Node, from, maxBytes)
 	l.source.read.Add(int64(len(got.Batches)))
 	return got, err
 }
@@ -131,6 +144,52 @@ func TestBuffersStayWithinTheBudget(t *testing.T) {
 		f := s.fetcher(1, fetch.Stream{})
 		require.InDelta(t, budget, s.read.Load(), batch+1000, "the budget, and one read beyond it")
 		require.Len(t, drain(f), partitions)
+	})
+}
+
+func TestRemoteReadsOfFullBatchesStayWithinTheBudget(t *testing.T) {
+	const partitions, batch, budget = 24, 1000 << 10, 2 << 20
+	virtual.Test(t, func(t *testing.T) {
+		s := newSource(t, partitions, 1, batch)
+		s.share = 4 * budget
+		s.roundTrip = 200 * time.Millisecond
+		f := s.fetcher(1, fetch.Stream{})
+		rig.Pass(5 * time.Second)
+		require.InDelta(t, budget, s.read.Load(), batch+1000, "the budget, and one read beyond it")
+		require.Len(t, drain(f), partitions)
+	})
+}
+
+func TestFullBatchesAfterSmallOnesStayWithinTheBudget(t *testing.T) {
+	const partitions, batch, share = 24, 1000 << 10, 4 << 20
+	virtual.Test(t, func(t *testing.T) {
+		s := newSource(t, partitions, 1, 1)
+		s.share = share
+
+		// Other fetchers leave room for only two extra reads.
+		taken := 0
+		for taken < 100 && s.BeginExtraRead() {
+			taken++
+		}
+		require.Equal(t, 24, taken, "full batches in three quarters of 32 MiB")
+		s.EndExtraRead()
+		s.EndExtraRead()
+
+		s.roundTrip = 200 * time.Millisecond
+		f := s.fetcher(1, fetch.Stream{})
+		require.Len(t, drain(f), partitions)
+
+		// The small batch is read first, so the other reads queue up and then start together.
+		s.write(0, 1, 1)
+		rig.Pass(time.Millisecond)
+		for i := range uint32(partitions) {
+			s.write(i, 1, batch)
+		}
+		rig.Pass(5 * time.Second)
+		require.Greater(t, s.read.Load(), int64(3*batch), "the reads were concurrent")
+		require.Less(t, s.read.Load(), int64(5*batch), "one batch fits the buffer, and three reads were in flight")
+		require.Len(t, drain(f), partitions+1)
+		require.Equal(t, []bool{true, true, false}, []bool{s.BeginExtraRead(), s.BeginExtraRead(), s.BeginExtraRead()})
 	})
 }
 
