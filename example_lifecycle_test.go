@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"sync/atomic"
@@ -25,14 +26,21 @@ func ExampleOpen_join() {
 	defer cluster.stop()
 
 	node, err := stele.Open(ctx, stele.Config{
-		Cluster:   "shop",
-		Name:      "d",
-		Dir:       filepath.Join(cluster.dir, "d"),
-		Transport: cluster.network.Transport("d"), // for TCP, set Advertise instead
-		Join:      []string{"a", "b"},
+		Cluster:    "shop",
+		Name:       "d",
+		Dir:        filepath.Join(cluster.dir, "d"),
+		Transport:  cluster.network.Transport("d"), // for TCP, set Advertise instead
+		Join:       []string{"a", "b"},
+		LogHandler: slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}),
 	})
 	check(err)
-	defer node.Shutdown(ctx)
+	defer func() {
+		grace, cancel := context.WithTimeout(context.Background(), time.Minute)
+		defer cancel()
+		if err := node.Shutdown(grace); err != nil {
+			slog.Error("shutdown", "error", err)
+		}
+	}()
 
 	check(node.WaitReady(ctx))
 	fmt.Println(len(node.Members()), "members") // 4 members
@@ -140,11 +148,11 @@ func ExampleNode_Shutdown() {
 	// Output: 1000 written
 }
 
-// shutDown limits the flush, which would otherwise wait for as long as a partition has no quorum.
+// shutDown limits both calls, which could otherwise wait for as long as other nodes are down.
 func shutDown(ctx context.Context, producer *stele.Producer, node *stele.Node) error {
-	flush, cancel := context.WithTimeout(context.WithoutCancel(ctx), 15*time.Second)
+	grace, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
 	defer cancel()
-	return errors.Join(producer.Close(flush), node.Shutdown(ctx))
+	return errors.Join(producer.Close(grace), node.Shutdown(grace))
 }
 
 // These examples wait for the cluster's timers, so they run here, in virtual time.
@@ -202,6 +210,7 @@ func startCluster(ctx context.Context, names ...string) *exampleCluster {
 
 func (c *exampleCluster) open(ctx context.Context, cfg stele.Config) *stele.Node {
 	cfg.Cluster = "shop"
+	cfg.LogHandler = slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError})
 	cfg.Dir = filepath.Join(c.dir, cfg.Name)
 	cfg.Transport = c.network.Transport(cfg.Name)
 	node, err := stele.Open(ctx, cfg)

@@ -95,7 +95,8 @@ var ErrKeyRequired = topic.ErrKeyRequired
 func PartitionOf(key []byte, n uint32) uint32 { return topic.PartitionOf(key, max(n, 1)) }
 
 // NewProducer returns a producer. By default, it acknowledges records once a quorum has synced
-// them, and its retries create no duplicates. Close the producer to flush it.
+// them, and its retries create no duplicates. Close the producer to flush it. [Node.Shutdown] also
+// does that, for up to five seconds.
 func (n *Node) NewProducer(cfg ProducerConfig) (*Producer, error) {
 	p, err := n.ready()
 	if err != nil {
@@ -105,7 +106,13 @@ func (n *Node) NewProducer(cfg ProducerConfig) (*Producer, error) {
 	if cfg.MaxBufferedBytes == 0 {
 		cfg.MaxBufferedBytes = n.cfg.limits().Producer
 	}
-	return p.topics.NewProducer(cfg)
+	producer, err := p.topics.NewProducer(cfg)
+	if err != nil {
+		return nil, err
+	}
+
+	p.topics.Internals().GiveToHost(producer)
+	return producer, nil
 }
 
 // Delivery follows the records of one call of [Node.Accept].

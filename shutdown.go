@@ -22,18 +22,26 @@ import (
 // transfers take at most 8 s.
 const closeTimeout = 15 * time.Second
 
+// deliveryTimeout is the part of closeTimeout in which producers may deliver their records.
+const deliveryTimeout = 5 * time.Second
+
 // Shutdown stops any node properly: it calls [Node.WaitToStop], and then [Node.Close]. A fixed member
 // thus waits until its stop costs no majority, and a disposable one until it has handed over its
-// replicas. A single node and a client do not wait. Stop your own work and close your producers
-// first, because calls that are still in progress at the end fail with ErrClosed.
+// replicas. A single node and a client do not wait. Stop your own work first, because calls that are
+// still in progress at the end fail with ErrClosed.
 //
-// ctx limits the wait, which otherwise has no limit. If ctx is already canceled, as that of
-// signal.NotifyContext is after a signal, only its deadline counts. To stop without waiting, call Close.
+// After the wait, even a failed one, producers refuse new records and get up to five seconds to deliver
+// those that they hold. Their callbacks do not delay that. To allow more time, close the producers first.
 //
-// The node is closed even if the wait fails. Close gets up to 15 seconds of its own, so that it still
-// transfers leadership: set the deadline that much before the process would be killed.
+// ctx limits the wait, which otherwise lasts for as long as another node is down. So give it a fresh
+// deadline, also in a deferred call. If ctx is already canceled, as that of signal.NotifyContext is after
+// a signal, only its deadline counts. To stop without waiting, call Close.
 //
-// The error joins those of both calls. After an error on a disposable member, keep its disk if you can.
+// The node is closed even if the wait fails. The producers and Close share up to 15 seconds of their own,
+// so that leadership is still transferred: set the deadline that much before the process would be killed.
+//
+// The error joins those of both calls. If records may not have been delivered, it gives their number and
+// has the outcome Unknown. After an error on a disposable member, keep its disk if you can.
 // Shutdown may be called again, and Close and Abort interrupt it.
 func (n *Node) Shutdown(ctx context.Context) error {
 	if err := checkContext(ctx, "Node.Shutdown"); err != nil {
@@ -46,7 +54,23 @@ func (n *Node) Shutdown(ctx context.Context) error {
 
 	closing, cancelClose := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 	defer cancelClose()
-	return errors.Join(unfinished, n.Close(closing))
+	return errors.Join(unfinished, n.deliverAndClose(closing))
+}
+
+// deliverAndClose lets the host's producers deliver their records, and then calls Close.
+func (n *Node) deliverAndClose(ctx context.Context) error {
+	p := n.parts.Load()
+	if p == nil { // it has had no producer
+		return n.Close(ctx)
+	}
+	topics := p.topics.Internals()
+
+	delivering, cancel := context.WithTimeout(n.ctx, deliveryTimeout) // Close and Abort end n.ctx
+	defer cancel()
+	topics.FinishProducers(delivering)
+
+	err := n.Close(ctx) // it fails the records that are left
+	return errors.Join(topics.Undelivered(), err)
 }
 
 // withoutEarlierCancel returns ctx, or only its values and deadline if it has already ended. Such a
@@ -268,12 +292,12 @@ func (n *Node) warnOfSkippedHandOver() {
 		"and stop such members with Node.Shutdown or -stop-wait", held...)
 }
 
-// Close shuts the node down gracefully. It tries once to transfer each leadership, flushes
-// pending writes and releases all resources. Calls in progress fail with ErrClosed. Close waits
+// Close shuts the node down gracefully. It tries once to transfer each leadership, and releases all
+// resources. Calls in progress, and records that are still in a producer, fail with ErrClosed. Close waits
 // for a hung disk sync even after ctx ends, because the directory must stay locked until the
 // sync returns.
 //
-// Prefer [Node.Shutdown] for a member of a cluster. Close does not check that the others can spare the
+// Prefer [Node.Shutdown], which delivers those records. Close does not check that the others can spare the
 // node, and transfers no leadership if ctx has ended. A disposable member logs what it leaves behind.
 //
 // Close waits for host code only until ctx ends, and then returns an error that matches

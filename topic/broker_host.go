@@ -8,6 +8,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/partition"
+	"github.com/stelelog/stele/topic/internal/producer"
 	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
@@ -171,5 +172,9 @@ func (m *Manager) Internals() access.Topics {
 		ServeStores: func(h ext.ReplicaHandler) { m.ext.stores.Store(&h) },
 
 		MeasureStores: func(s ext.StoreMeter) { m.mover.Stores.Store(&s) },
+
+		GiveToHost:      func(p interface{ Flush(context.Context) error }) { (*producer.Producer)(p.(*Producer)).GiveToHost() },
+		FinishProducers: m.producers.Finish,
+		Undelivered:     m.producers.Undelivered,
 	}
 }

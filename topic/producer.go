@@ -117,7 +117,11 @@ func (p *Producer) ProduceTo(ctx context.Context, topic string, partition uint32
 }
 
 // ProduceAsync is like Produce for one record, but passes the result to done instead of waiting
-// for it. done is called exactly once, and may be nil.
+// for it. done is called exactly once. If it is nil, a failure is only logged, counted in Stats.Lost and
+// listed as the problem records_dropped.
+//
+// The record can fail when ctx ends, even after ProduceAsync has returned. In a request's handler,
+// pass context.WithoutCancel(ctx).
 //
 // If the record is not accepted (the topic is unknown, the record is too large, the buffer is
 // full with FailWhenFull, or ctx has ended), done is called before ProduceAsync returns.

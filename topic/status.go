@@ -121,7 +121,7 @@ type Stats struct {
 	Records, Batches, Bytes   uint64 // acknowledged to this node's producers; Bytes is the encoded size
 	Forwarded                 uint64 // batches sent to a remote leader
 	ForwardCalls              uint64 // calls that carried them or collected their results
-	Lost                      uint64 // records that failed after AcksLeader or AcksNone acknowledged them
+	Lost                      uint64 // records that failed after AcksLeader or AcksNone acknowledged them, or without a callback
 	Invalid                   uint64 // calls that Config.Validate rejected
 	Served                    uint64 // batches received from other nodes
 	Retries                   uint64 // batches resent

@@ -18,7 +18,7 @@ var Topics = Table[topic.Stats]{
 	Counter("produce_forward_calls_total", "Calls that carried forwarded batches or collected their results.", func(s topic.Stats) uint64 {
 		return s.ForwardCalls
 	}),
-	Counter("produce_lost_records_total", "Records that failed, or may have, after AcksLeader or AcksNone acknowledged them.",
+	Counter("produce_lost_records_total", "Records that failed, or may have, after AcksLeader or AcksNone, or without a callback.",
 		func(s topic.Stats) uint64 { return s.Lost }),
 	Counter("validation_rejections_total", "Calls that Config.Validate rejected.", func(s topic.Stats) uint64 { return s.Invalid }),
 	Counter("produce_served_total", "Batches accepted from other nodes.", func(s topic.Stats) uint64 { return s.Served }),

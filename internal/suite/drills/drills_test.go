@@ -57,6 +57,7 @@ var drills = slices.Concat(
 	removedJobDrills,
 	letterDrills,
 	delayDrills,
+	droppedDrills,
 	applicationDrills,
 	identityDrills,
 	discoveryDrills,

@@ -38,6 +38,14 @@ type Topics struct {
 	// work, because the node was removed or has failed. The replicas go on replicating and voting
 	// until the manager is closed, but hand over their leadership: they serve no requests.
 	Fail func(reason error)
+	// GiveToHost marks a *topic.Producer as the host's.
+	GiveToHost func(producer interface{ Flush(context.Context) error })
+	// FinishProducers makes the host's producers refuse new records, and waits until the others have their
+	// results or ctx ends.
+	FinishProducers func(ctx context.Context)
+	// Undelivered returns an error that counts the records which have failed since then, or nil. Call it
+	// after the manager is closed.
+	Undelivered func() error
 	// ServeStores registers the handler of requests to the library's built-in state machines, such
 	// as key-value stores (ext.Stores).
 	ServeStores func(ext.ReplicaHandler)

@@ -1,12 +1,9 @@
 package producer
 
 import (
-	"bytes"
-	"math/bits"
-	"slices"
-
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/record"
 )
 
@@ -16,13 +13,7 @@ func (c *call) detach(q *queue) *call {
 	d := c.pool.get(nil, c.size)
 	d.records = append(d.one[:0], c.records...)
 	for i := range d.records {
-		r := &d.records[i]
-		r.Key = bytes.Clone(r.Key)
-		r.Value = bytes.Clone(r.Value)
-		r.Headers = slices.Clone(r.Headers)
-		for j := range r.Headers {
-			r.Headers[j].Value = bytes.Clone(r.Headers[j].Value)
-		}
+		d.records[i] = batch.CloneRecord(d.records[i])
 	}
 
 	d.share = c.share
@@ -72,12 +63,8 @@ func (q *queue) ackSyncedLocked(out []completion) []completion {
 // endAcked frees a call that was acknowledged early, and reports its failure, if any.
 func (q *queue) endAcked(e completion) {
 	if e.err != nil {
-		n := uint64(e.call.acked)
-		q.p.env.Stats.Lost.Add(n)
-		if total := q.p.lost.Add(n); bits.Len64(total) > bits.Len64(total-n) { // log each time that the total doubles
-			q.p.env.Logger.Warn("acknowledged records may be lost", zap.String("topic", q.topic), zap.Uint32("partition", q.Partition),
-				zap.Stringer("acks", q.p.cfg.Acks), zap.Uint64("total", total), zap.Error(e.err))
-		}
+		q.p.pool.reportLoss("acknowledged records may be lost", q.topic, e.call.acked, e.err,
+			zap.Uint32("partition", q.Partition), zap.Stringer("acks", q.p.cfg.Acks))
 	}
 	e.call.free()
 }

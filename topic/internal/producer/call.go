@@ -16,6 +16,7 @@ type call struct {
 	pool    *callPool
 	queue   *queue
 	records []record.Record
+	batched int // number of records, once they are in a batch
 	size    int // bytes held in Producer.buffer
 	since   time.Time
 	values  context.Context // the traced operation's context, or nil
@@ -116,6 +117,7 @@ func (c *call) free() {
 	c.condition = nil
 	c.message = nil
 	c.acked = 0
+	c.batched = 0
 	c.blocks = false
 	c.cohort = nil
 	c.pool.pool.Put(c)

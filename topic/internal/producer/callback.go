@@ -14,15 +14,16 @@ import (
 )
 
 // refuse ends a call that was not queued.
-func (p *Producer) refuse(c *call, at record.Position, err error) {
+func (p *Producer) refuse(c *call, topic string, at record.Position, err error) {
 	done := c.done
 	c.free()
-	p.runCallback(done, at, err)
+	p.runCallback(done, topic, at, err)
 }
 
 // runCallback calls done, and logs a panic in it.
-func (p *Producer) runCallback(done func(record.Position, error), at record.Position, err error) {
+func (p *Producer) runCallback(done func(record.Position, error), topic string, at record.Position, err error) {
 	if done == nil {
+		p.withoutCallback(topic, err)
 		return
 	}
 	defer func() {
@@ -108,7 +109,7 @@ func (q *queue) callBackOne(e completion) {
 
 	q.running.calls.Begin()
 	defer q.running.calls.End()
-	q.p.runCallback(done, q.position(e.base, 0), err)
+	q.p.runCallback(done, q.topic, q.position(e.base, 0), err)
 }
 
 // mark calls passed once all calls now in the queue have received their results.

@@ -12,6 +12,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/labeled"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
@@ -105,6 +106,8 @@ type LocalLeader interface {
 type Pool struct {
 	env      Env
 	draining atomic.Bool
+	losses   labeled.Set[losses] // by topic
+	finish   finish
 
 	mu struct {
 		sync.RWMutex

@@ -75,7 +75,7 @@ func (p *Producer) ProduceAsync(ctx context.Context, topic string, rec record.Re
 	ctx = p.traceAsync(ctx, topic, -1, c)
 	v, err := p.prepare(ctx, topic, c.records)
 	if err != nil {
-		p.refuse(c, record.Position{Offset: record.NoOffset}, request.Explain(ctx, err, "produce to %q", topic))
+		p.refuse(c, topic, record.Position{Offset: record.NoOffset}, request.Explain(ctx, err, "produce to %q", topic))
 		return
 	}
 	p.beginAsync(ctx, p.choose(v, rec.Key), c)
@@ -93,7 +93,7 @@ func (p *Producer) ProduceToAsync(
 	ctx = p.traceAsync(ctx, topic, int(partition), c)
 	q, err := p.prepareTo(ctx, topic, partition, c.records)
 	if err != nil {
-		p.refuse(c, record.Position{
+		p.refuse(c, topic, record.Position{
 			Partition: partition,
 			Offset:    record.NoOffset,
 		}, request.Explain(ctx, err, "produce to %s/%d", topic, partition))
@@ -105,12 +105,12 @@ func (p *Producer) ProduceToAsync(
 func (p *Producer) beginAsync(ctx context.Context, q *queue, c *call) {
 	_, c.size = fitting(c.records, q.limit())
 	if err := p.reserveCallback(ctx, p.backlogCharge(c.size)); err != nil {
-		p.refuse(c, record.Position{Partition: q.Partition, Offset: record.NoOffset}, q.annotate(err))
+		p.refuse(c, q.topic, record.Position{Partition: q.Partition, Offset: record.NoOffset}, q.annotate(err))
 		return
 	}
 	if err := p.begin(ctx, q, c); err != nil {
 		p.backlog.release(p.backlogCharge(c.size))
-		p.refuse(c, record.Position{Partition: q.Partition, Offset: record.NoOffset}, err)
+		p.refuse(c, q.topic, record.Position{Partition: q.Partition, Offset: record.NoOffset}, err)
 	}
 }
 
@@ -193,6 +193,8 @@ func (p *Producer) traceAsync(ctx context.Context, topic string, partition int, 
 		end(err)
 		if done != nil {
 			done(at, err)
+		} else {
+			p.withoutCallback(topic, err)
 		}
 	}
 	return inside
@@ -267,7 +269,7 @@ func (p *Producer) refuses(ctx context.Context) error {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.mu.closing {
+	if p.mu.closing || p.finishing() {
 		return raftlog.Retry(ext.Ended(p.lifetime))
 	}
 	return p.mu.failed

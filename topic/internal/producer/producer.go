@@ -9,6 +9,7 @@
 // (retry.go), cancellation (cancel.go), calls of several batches (split.go), asynchronous
 // results (callback.go) and message IDs (once.go). gate.go and cohort.go make small batches grow.
 // window.go limits the bytes in flight, and admission.go says which calls may be shed.
+// losses.go reports the failures that no caller receives, and finish.go serves the node's shutdown.
 //
 // Locks are taken in the order queue, then gate, link or window, then producer. Goroutines exist only while
 // they have work: a request to another node, a retry, a request for an identity, or a
@@ -105,9 +106,9 @@ type Producer struct {
 	claimed  notify.Signal // mu.identity or mu.failed changed
 	calls    callPool
 
-	forwards atomic.Bool   // all nodes understand forward requests
-	lost     atomic.Uint64 // acknowledged records that failed
-	advanced atomic.Int64  // time of the last success of any queue, in Unix nanoseconds
+	forwards atomic.Bool  // all nodes understand forward requests
+	ofHost   atomic.Bool  // see GiveToHost
+	advanced atomic.Int64 // time of the last success of any queue, in Unix nanoseconds
 	gate     gate
 
 	mu struct {

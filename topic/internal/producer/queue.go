@@ -348,6 +348,7 @@ claiming:
 			}
 			b.size += c.size
 			b.count += len(c.records)
+			c.batched = len(c.records)
 			c.records = nil
 		}
 		n++
@@ -603,6 +604,10 @@ func (b *pendingBatch) end(out []completion, base storage.Offset, err error) []c
 func (q *queue) unlock(out []completion) {
 	waiting := out[:0]
 	for _, e := range out {
+		if e.err != nil && q.p.finishing() {
+			q.p.pool.finish.countFailure(e)
+		}
+
 		if e.call.async {
 			q.unwatchLocked(e.call)
 			q.mu.callbacks = append(q.mu.callbacks, e)
