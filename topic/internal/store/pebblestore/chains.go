@@ -19,6 +19,10 @@ const chainSublevels = 2 * compactedDepth
 
 // compactChainIfDue starts the compaction of a long chain, unless one is in progress. It does not block.
 func (e *engine) compactChainIfDue(m *pebble.Metrics) {
+	// Compact may begin a new memtable. If it had to wait for a flush first, it would block commits meanwhile.
+	if flushIsBehind(m) {
+		return
+	}
 	if m.Levels[0].Sublevels < chainSublevels || !e.compactingChain.CompareAndSwap(false, true) {
 		return
 	}
@@ -37,12 +41,13 @@ func (e *engine) compactChain() error {
 
 	// Pebble itself removes the sublevels that are due to depth.
 	chain := longestChain(levels[0])
-	if len(chain) == 0 || depthOf(chain) >= compactedDepth {
+	if len(chain) < chainSublevels || depthOf(chain) >= compactedDepth {
 		return nil
 	}
 
 	// In level 0, Pebble extends the range to the whole chain. A wider one would also rewrite the lower levels.
-	first := chain[0].Smallest.UserKey
+	// The ends of a chain are where keys are still written, and a key in the memtable would force a flush.
+	first := chain[len(chain)/2].Smallest.UserKey
 	return e.pebble.Compact(e.lifetime, first, append(slices.Clone(first), 0), false)
 }
 

@@ -56,12 +56,13 @@ func (e *engine) congested() (bool, error) {
 
 		e.pacing.Lock()
 		defer e.pacing.Unlock()
-		ahead := e.pacing.mustWait(depth, progress{committed: e.committed.Load(), compacted: compactedBytes(m)})
-
-		// One memtable takes the writes, and one may be being flushed.
-		return ahead || (m.MemTable.Count > 2 && m.Flush.NumInProgress > 0), nil
+		ahead := e.pacing.mustWait(depth, progress{committed: e.committed.Load(), compacted: compactedBytes(m)}, clock.System().Now())
+		return ahead || flushIsBehind(m), nil
 	})
 }
+
+// flushIsBehind reports whether there are more memtables than one that takes the writes and one that is being flushed.
+func flushIsBehind(m *pebble.Metrics) bool { return m.MemTable.Count > 2 && m.Flush.NumInProgress > 0 }
 
 // awaitRoom delays a commit of size bytes while level 0 is too deep. Pebble's own wait would outlast a
 // failure, so each attempt to open the stores again would leave another database in memory.

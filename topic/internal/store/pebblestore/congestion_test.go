@@ -99,8 +99,8 @@ func TestOnlyLastingCongestionIsAProblem(t *testing.T) {
 		listed := func() bool { return len(env.Problems.Own()) > 0 }
 		congest := func(d time.Duration) {
 			delayCompactions(fs, d)
-			for depth := 1; !db.deepen(); depth++ {
-				require.Less(t, depth, pacedDepth)
+			for range congestedDepth {
+				db.deepen()
 			}
 		}
 

@@ -2,6 +2,7 @@ package pebblestore
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 )
@@ -9,10 +10,11 @@ import (
 func TestWritersAdvanceInStepWithCompactions(t *testing.T) {
 	var p pacer
 	var total progress
+	var now time.Time
 	waits := func(depth int, committed, compacted int64) bool {
 		total.committed += committed
 		total.compacted += compacted
-		return p.mustWait(depth, total)
+		return p.mustWait(depth, total, now)
 	}
 
 	require.False(t, waits(pacedDepth-1, 1000, 0))
@@ -23,5 +25,11 @@ func TestWritersAdvanceInStepWithCompactions(t *testing.T) {
 	require.True(t, waits(pacedDepth+1, 10, 10*firstRatio), "the ratio has risen, and nothing was saved up")
 	require.False(t, waits(pacedDepth-1, 0, 0), "no compaction need follow")
 
+	require.True(t, waits(pacedDepth, 1000, 0))
+	now = now.Add(maxPause)
+	require.False(t, waits(pacedDepth, 0, 0))
+	require.True(t, waits(pacedDepth, 1, 0))
+
+	now = now.Add(maxPause)
 	require.True(t, waits(congestedDepth, 0, 1000))
 }
