@@ -45,6 +45,8 @@ var drills = slices.Concat(
 	partitionDrills,
 	replicationDrills,
 	storageDrills,
+	storeDrills,
+	housekeepingDrills,
 	erasureDrills,
 	deliveryDrills,
 	restoredDrills,

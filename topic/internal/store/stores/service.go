@@ -11,11 +11,13 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"go.uber.org/zap"
 	"golang.org/x/sync/semaphore"
 
 	"github.com/stelelog/stele/internal/hostcall"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/metastore"
@@ -137,7 +139,11 @@ func (s *Service) run() {
 		return
 	}
 
+	unremoved := s.env.Problems.Track(problem.RemovalFailing)
+	defer unremoved.End()
+
 	var cursor metastore.TopicCursor
+	var orphans []string
 	for first := true; s.env.Life.Err() == nil; first = false {
 		_, changed := s.env.Meta.Watch()
 		changes, _ := s.env.Meta.TopicChanges(&cursor)
@@ -147,11 +153,21 @@ func (s *Service) run() {
 
 		// Only now do all stores that belong here have workers, which keep their directories from being removed.
 		if first && s.cfg.FS != nil {
-			s.removeOrphans()
+			orphans = s.listDirs()
+		}
+
+		var retry <-chan time.Time
+		var err error
+		if orphans, err = s.removeOrphans(orphans); err != nil {
+			unremoved.Fail(problem.Subject{}, err)
+			retry = s.env.Clock.NewTimer(removalRetry).C()
+		} else {
+			unremoved.End()
 		}
 
 		select {
 		case <-changed:
+		case <-retry:
 		case <-s.env.Life.Done():
 		}
 	}
@@ -196,10 +212,22 @@ func dirName(id storage.Incarnation) string { return fmt.Sprintf("%x", id[:]) }
 // storeDir matches the directories of stores, and what RemoveDir leaves in a crash. Other programs' files stay.
 var storeDir = regexp.MustCompile(`^[0-9a-f]{32}$|^\w+` + regexp.QuoteMeta(removedSuffix) + `$`)
 
-// removeOrphans removes the stores that left this node while it was down.
-func (s *Service) removeOrphans() {
+// listDirs returns the names of the stores' directories.
+func (s *Service) listDirs() []string {
 	names, err := s.cfg.FS.List(s.cfg.Dir)
-	names = slices.DeleteFunc(names, func(name string) bool { return !storeDir.MatchString(name) })
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		s.env.Logger.Warn("cannot look for the copies of stores that have left this node", zap.Error(err))
+	}
+	return slices.DeleteFunc(names, func(name string) bool { return !storeDir.MatchString(name) })
+}
+
+// removeOrphans removes those of the named directories whose stores left this node while it was down.
+// It returns the names that it has failed to remove.
+func (s *Service) removeOrphans(names []string) (left []string, err error) {
+	if len(names) == 0 {
+		return nil, nil
+	}
+
 	s.mu.Lock()
 	for id, h := range s.handles {
 		if h.worker.Load() != nil {
@@ -209,11 +237,12 @@ func (s *Service) removeOrphans() {
 	s.mu.Unlock()
 
 	for _, name := range names {
-		err = errors.Join(err, s.removeDir(s.cfg.FS.PathJoin(s.cfg.Dir, name)))
+		if failed := s.removeDir(s.cfg.FS.PathJoin(s.cfg.Dir, name)); failed != nil {
+			left = append(left, name)
+			err = failed
+		}
 	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		s.env.Logger.Warn("cannot remove the copies of stores that have left this node", zap.Error(err))
-	}
+	return left, err
 }
 
 // Track lists a state machine of the host program in Status, until untrack is called.

@@ -1,0 +1,62 @@
+//go:build integration
+
+package drills
+
+import (
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/topic/kv"
+)
+
+var storeDrills = []drill{{
+	code:    "store_congested",
+	subject: stele.ProblemSubject{Node: "node-0"},
+	cause:   slowTables,
+}, {
+	code:    "expiry_late",
+	subject: stele.ProblemSubject{Node: "node-0", Topic: "_stele.kv.keys"},
+	cause: func(t *testing.T) (*stele.Node, func()) {
+		f := feature.Start(t, 1)
+		store, err := kv.Open(f.Ctx, f.Node(0), "keys", kv.Config{})
+		require.NoError(t, err)
+		f.OK(store.Commit(f.Ctx, kv.Put("key", nil).WithTTL(10*time.Second)))
+		f.FillDisk(0)
+		return f.Node(0), func() { f.FreeDisk(0) }
+	},
+}}
+
+// slowTables holds up the tables of a node's stores, and writes until a call fails.
+func slowTables(t *testing.T) (*stele.Node, func()) {
+	c := startSimulated(t, 1, func(cfg *stele.Config) { cfg.MemoryBytes = 128 << 20 })
+	f := feature.On(t, c.Node(0))
+	store, err := kv.Open(f.Ctx, c.Node(0), "keys", kv.Config{})
+	require.NoError(t, err)
+
+	var fast atomic.Bool
+	t.Cleanup(func() { fast.Store(true) })
+	c.Member(0).FS.SetHook(func(op simfs.Op) error {
+		for op.Kind == simfs.OpWrite && strings.Contains(op.Path, "/state/") && strings.HasSuffix(op.Path, ".sst") && !fast.Load() {
+			time.Sleep(time.Second)
+		}
+		return nil
+	})
+
+	value := make([]byte, 256<<10)
+	for puts := 0; err == nil; puts++ {
+		require.Less(t, puts, 100)
+		_, err = store.Put(f.Within(time.Second), "key", value)
+	}
+
+	return c.Node(0), func() {
+		fast.Store(true)
+		f.OK(store.Put(t.Context(), "key", value))
+	}
+}
