@@ -122,7 +122,15 @@ func (l *loop) watchDisk() {
 		l.shortageTicks = 0
 	}
 
-	l.h.cfg.Store.Internals().Advance(time.Duration(l.stride) * l.h.cfg.Tick)
+	disk := l.h.cfg.Store.Internals()
+	disk.Advance(time.Duration(l.stride) * l.h.cfg.Tick)
+
+	// The backlog that has delayed a write is nearly gone by the time that the write is late.
+	if max(q.writingTicks, l.prewriteTicks()) <= 1 {
+		q.backlog = 0
+	}
+	q.backlog = max(q.backlog, disk.Backlog())
+
 	l.updateStall()
 }
 
@@ -136,7 +144,7 @@ func (l *loop) journalStall() time.Duration {
 
 	// A disk that works off a backlog is busy, not stalled. The other replicas have the same to write, so moving
 	// the leaderships would only add elections to the overload. A stall that has begun lasts until the write ends.
-	patience := min(l.h.cfg.Store.Internals().Backlog(), maxBusyTimeouts*l.h.cfg.StallTimeout)
+	patience := min(l.journal.backlog, maxBusyTimeouts*l.h.cfg.StallTimeout)
 	if late < patience && l.disk != DiskStalled && l.shortageTicks == 0 {
 		return 0
 	}

@@ -181,7 +181,7 @@
 // costs one transfer per leadership.
 //
 // A disk with so many bytes to write that it needs longer than StallTimeout gets that time, up to
-// four times StallTimeout. The estimate assumes half of its recent rate, and at least 2 MiB/s.
+// four times StallTimeout. The estimate assumes a quarter of its recent rate, and at least 2 MiB/s.
 //
 // # Stalled replication
 //

@@ -9,9 +9,10 @@ import (
 // journalQueue batches frames into rounds, each one write and one sync of the journal. The
 // writer has at most one round, and frames that arrive meanwhile form the next.
 type journalQueue struct {
-	rounds       chan *round // to the writer
-	writing      bool        // the writer has a round
-	writingTicks int         // ticks since the writer got it
+	rounds       chan *round   // to the writer
+	writing      bool          // the writer has a round
+	writingTicks int           // ticks since the writer got it
+	backlog      time.Duration // the disk's longest since no write was late; see filewatch.Watch.Backlog
 	filling      *round
 	number       uint64 // number of the round being filled, from 1
 	spare        *round

@@ -25,8 +25,6 @@ type Op struct {
 	Path  string
 	Bytes int64 // that it may have to transfer
 	Age   time.Duration
-
-	backlog time.Duration // the longest that the disk has had during the operation; see Watch.Backlog
 }
 
 // Late returns the part of the operation's age that its size does not explain. It can be negative.
@@ -87,6 +85,20 @@ func (w *Watch) Advance(d time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
+	w.synced *= max(1-d.Seconds()/rateMemory.Seconds(), 0)
+	for i := range w.ops {
+		if w.ops[i].Name != "" {
+			w.ops[i].Age += d
+		}
+	}
+}
+
+// Backlog returns how long a working disk may need for the writes and syncs in progress. It is short on a disk that
+// has little to do, and on one that has lately been fast.
+func (w *Watch) Backlog() time.Duration {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+
 	var pending int64
 	for _, op := range w.ops {
 		if op.Name == "sync" || op.Name == "write" {
@@ -94,28 +106,9 @@ func (w *Watch) Advance(d time.Duration) {
 		}
 	}
 
-	// Half of the recent rate leaves a margin for the work that arrives meanwhile.
-	w.synced *= max(1-d.Seconds()/rateMemory.Seconds(), 0)
-	rate := max(w.synced/rateMemory.Seconds()/2, slowDiskRate)
-	backlog := time.Duration(float64(pending) / rate * float64(time.Second))
-
-	for i := range w.ops {
-		if op := &w.ops[i]; op.Name != "" {
-			op.Age += d
-			op.backlog = max(op.backlog, backlog)
-		}
-	}
-}
-
-// Backlog returns how long a working disk may need for the writes and syncs that the operations in progress have
-// shared it with. It is short on a disk that has little to do, and on one that has lately been fast.
-func (w *Watch) Backlog() (longest time.Duration) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	for _, op := range w.ops {
-		longest = max(longest, op.backlog)
-	}
-	return longest
+	// A quarter of the recent rate leaves a margin for the work that arrives meanwhile.
+	rate := max(w.synced/rateMemory.Seconds()/4, slowDiskRate)
+	return time.Duration(float64(pending) / rate * float64(time.Second))
 }
 
 // Slowest returns the operation that is late by the most, or the zero Op if none is late.

@@ -17,11 +17,10 @@ func TestBacklog(t *testing.T) {
 
 	large := w.Begin("sync", "log", 10<<20)
 	w.Advance(tick)
-	w.End(large)
-	w.Advance(tick)
-	require.InDelta(t, 5, w.Backlog().Seconds(), 0.1, "the small sync has waited behind the large one")
+	require.InDelta(t, 5, w.Backlog().Seconds(), 0.1)
 
 	w.End(small)
+	w.End(large)
 	require.Zero(t, w.Backlog())
 
 	for range 50 {
