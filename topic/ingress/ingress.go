@@ -20,6 +20,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/since"
@@ -37,6 +39,8 @@ import (
 const (
 	defaultMaxBytes = 256 << 20
 	segmentBytes    = 4 << 20
+	// maxUnsynced bounds the bytes that await the local sync. Further calls wait where they can still give up.
+	maxUnsynced = 2 << 20
 	// startupGrace is how long a starting node looks for a metadata leader before it
 	// trusts its stored metadata, in which a topic may since have been replaced.
 	startupGrace = 3 * time.Second
@@ -68,6 +72,7 @@ type Service struct {
 	dispatcher outbox.Dispatcher
 	gate       gate
 	limiters   limiters
+	unsynced   *semaphore.Weighted
 	opened     time.Time
 	start      func()
 	disposable bool // by the configuration
@@ -92,6 +97,7 @@ func Open(m *topic.Manager, cfg Config) (_ *Service, err error) {
 		host:       host,
 		env:        host.Env(),
 		router:     outbox.NewRouter(m),
+		unsynced:   semaphore.NewWeighted(maxUnsynced),
 		opened:     clock.System().Now(),
 		disposable: cfg.Disposable,
 	}
@@ -179,22 +185,7 @@ func (s *Service) accept(ctx context.Context, name string, partition *uint32, re
 	}
 	defer func() { ticket.Done(err) }()
 
-	w, err := s.admit(items, member && disposable)
-	if err != nil {
-		if errors.Is(err, ErrBacklogFull) {
-			s.full.Add(1)
-		}
-		return Delivery{}, err
-	}
-
-	s.start()
-	select {
-	case err = <-w.Done:
-	case <-ctx.Done():
-		err = raftlog.UnknownCause(ctx)
-	case <-s.env.Life.Done():
-		err = raftlog.Unknown(ext.Ended(s.env.Life))
-	}
+	w, err := s.store(ctx, items, member && disposable)
 	if err != nil {
 		return Delivery{}, err
 	}
@@ -205,6 +196,48 @@ func (s *Service) accept(ctx context.Context, name string, partition *uint32, re
 		return Delivery{}, s.awaitDelivery(ctx, d)
 	}
 	return d, nil
+}
+
+// store adds items to the spool, and waits until they are synced.
+func (s *Service) store(ctx context.Context, items []copystate.Item, disposable bool) (*spool.Write, error) {
+	var size int64
+	for _, item := range items {
+		size = min(size+int64(len(item.Batch)), maxUnsynced)
+	}
+	if err := s.unsynced.Acquire(ctx, size); err != nil {
+		return nil, raftlog.Retry(fmt.Errorf("earlier records still wait for the disk: %w", err))
+	}
+
+	w, err := s.admit(items, disposable)
+	if err != nil {
+		s.unsynced.Release(size)
+		if errors.Is(err, ErrBacklogFull) {
+			s.full.Add(1)
+		}
+		return nil, err
+	}
+
+	s.start()
+	return w, s.awaitSync(ctx, w, size)
+}
+
+// awaitSync waits for w, and releases its unsynced bytes.
+func (s *Service) awaitSync(ctx context.Context, w *spool.Write, size int64) (err error) {
+	select {
+	case err = <-w.Done:
+	case <-s.env.Life.Done():
+		err = raftlog.Unknown(ext.Ended(s.env.Life))
+	case <-ctx.Done():
+		err = raftlog.UnknownCause(ctx)
+
+		// The items are still written, so they still count.
+		if s.host.Go(func() { _ = s.awaitSync(context.Background(), w, size) }) {
+			return err
+		}
+	}
+
+	s.unsynced.Release(size)
+	return err
 }
 
 // awaitDelivery waits for d until ctx ends, or for CallTimeout if ctx has no deadline.

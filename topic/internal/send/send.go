@@ -145,7 +145,7 @@ func (s *Sender) Run(ctx context.Context, stream Stream) {
 	defer reset()
 
 	size := overload.ByteLimit{
-		Bytes: largeRequest,
+		Bytes: largeRequest / 4,
 		Min:   2 * SmallRequest,
 		Max:   largeRequest,
 	}
