@@ -67,3 +67,27 @@ func TestAnImportRunsAtTheSpeedOfItsLink(t *testing.T) {
 		})
 	}
 }
+
+// The window of a node that falls silent stays full, and the records that wait for it are older than CallTimeout.
+func TestAnImportLeavesASilentLeader(t *testing.T) {
+	longtest.Skip(t)
+	virtual.Test(t, func(t *testing.T) {
+		const count = 48 << 20 / recordBytes
+		c := start(t, client, 24, 0)
+		write := asyncRecords(c)
+		c.limit(thinLink)
+
+		caller := c.Current()
+		time.AfterFunc(12*time.Second, func() {
+			c.Partition(1)
+			c.CutClient(caller, 1)
+		})
+
+		began := time.Now()
+		write(0, count)
+		assert.Less(t, time.Since(began).Seconds(), 1.3*count*recordBytes*8/float64(thinLink.linkBits))
+
+		c.limit(bottleneck{})
+		c.requireInOrder(count)
+	})
+}

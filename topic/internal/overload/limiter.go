@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"sync"
 	"time"
 
@@ -85,6 +86,31 @@ func (l *Limiter) Admit(ctx context.Context) (Ticket, error) {
 	})
 	l.mu.Unlock()
 	return l.wait(ctx, place)
+}
+
+// Usage returns the calls in progress as a fraction of the limit, or 0 if there is no limit.
+func (l *Limiter) Usage() float64 {
+	if l == nil {
+		return 0
+	}
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.rule.limit == 0 {
+		return 0
+	}
+	return float64(l.rule.limited) / math.Floor(l.rule.limit)
+}
+
+// Join counts a call that another Limiter has admitted. It does not wait.
+func (l *Limiter) Join(other Ticket) Ticket {
+	if l == nil || other.limiter == nil {
+		return Ticket{}
+	}
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return Ticket{l, l.rule.begin(other.call.admitted, other.call.timeout), other.deadline}
 }
 
 func (l *Limiter) wait(ctx context.Context, place *list.Element) (Ticket, error) {

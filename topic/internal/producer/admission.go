@@ -1,6 +1,7 @@
 package producer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -10,8 +11,8 @@ import (
 	"github.com/stelelog/stele/topic/record"
 )
 
-// Under overload, a blocking call waits in the limiter of its partition, or of its topic if it writes to several
-// partitions. It is admitted or shed as a whole. Asynchronous calls have an order, and pass no limiter.
+// Under overload, a blocking call waits in the limiter of its partition. A call for several partitions is
+// admitted or shed as a whole. Asynchronous calls have an order, and pass no limiter.
 
 // newLimiter returns a limiter, or nil if the producer's callers have asked not to wait for the cluster.
 func (p *Producer) newLimiter(what string) *overload.Limiter {
@@ -26,14 +27,11 @@ func served(err error) error {
 	if _, conflict := errors.AsType[*record.ConflictError](err); conflict {
 		return nil
 	}
-	if partial, ok := errors.AsType[*record.PartialError](err); ok {
-		return partial.Err // other callers may see it, and none of their records was appended
-	}
 	return err
 }
 
-// runAdmitted runs a call for several partitions once the limiter admits it.
-func (s *splitCall) runAdmitted(ctx context.Context, p *Producer, limiter *overload.Limiter) ([]record.Position, error) {
+// runAdmitted runs a call for several partitions once the fullest of their limiters admits it.
+func (s *splitCall) runAdmitted(ctx context.Context, p *Producer) ([]record.Position, error) {
 	// A call of several batches for one partition is late because of its size. A call for a partition without a
 	// leader must still reach the other partitions.
 	exempt := func(sh *share) bool { return len(sh.pieces) > 1 || sh.queue.leaderless() }
@@ -41,12 +39,21 @@ func (s *splitCall) runAdmitted(ctx context.Context, p *Producer, limiter *overl
 		return s.run(ctx, p)
 	}
 
-	ticket, err := limiter.Admit(ctx)
+	fullest := slices.MaxFunc(s.shares, func(a, b *share) int {
+		return cmp.Compare(a.queue.limiter.Usage(), b.queue.limiter.Usage())
+	})
+	ticket, err := fullest.queue.limiter.Admit(ctx)
 	if err != nil {
-		return nil, request.Explain(ctx, err, "produce to %q", s.shares[0].queue.topic)
+		return nil, request.Explain(ctx, err, "produce to %q", fullest.queue.topic)
 	}
 
-	positions, err := s.run(ctx, p)
-	ticket.Done(served(err))
-	return positions, err
+	// Waiting in a second limiter would leave the room in the first unused.
+	for _, sh := range s.shares {
+		if sh == fullest {
+			sh.ticket = ticket
+		} else {
+			sh.ticket = sh.queue.limiter.Join(ticket)
+		}
+	}
+	return s.run(ctx, p)
 }

@@ -24,7 +24,7 @@ import (
 
 // FirstAttempt is the timeout of a batch's first remote attempt when there is no local replica
 // to report a leader change. It doubles after each timeout, up to CallTimeout, so that a slow
-// leader can still respond. It restarts when the node responds to an earlier request.
+// leader can still respond. It is also longer while the node's responses are slow.
 const FirstAttempt = 2 * time.Second
 
 // errLeaderChanged cancels an attempt whose leader has been replaced.
@@ -123,9 +123,7 @@ type link struct {
 	node storage.NodeID
 	last atomic.Uint64 // id of the latest request, until it has a response
 
-	window   *window
-	requests atomic.Uint64 // counts the requests
-	answered atomic.Uint64 // the ordinal of the request that last got a response
+	window *window
 
 	mu struct {
 		sync.Mutex
@@ -264,15 +262,13 @@ type exchange struct {
 	link      *link
 	id, after uint64
 	attempts  []attempt
-	ordinal   uint64 // among the link's requests
 	cancel    context.CancelCauseFunc
 
-	mu       sync.Mutex
-	began    time.Time // when its timeouts began
-	answered uint64    // link.answered at the last check
-	open     int       // attempts not finished
-	timer    clock.Stopper
-	suspect  *attempt // the attempt that at the last check had timed out or lost its leader
+	mu      sync.Mutex
+	began   time.Time
+	open    int // attempts not finished
+	timer   clock.Stopper
+	suspect *attempt // the attempt that at the last check had timed out or lost its leader
 }
 
 func (k *link) newExchange(attempts []attempt) *exchange {
@@ -282,8 +278,6 @@ func (k *link) newExchange(attempts []attempt) *exchange {
 		id:       id,
 		after:    k.last.Swap(id),
 		attempts: attempts,
-		ordinal:  k.requests.Add(1),
-		answered: k.answered.Load(),
 		open:     len(attempts),
 	}
 }
@@ -360,8 +354,6 @@ func (x *exchange) call(ctx context.Context, method string, request []byte) erro
 		return err
 	}
 
-	x.link.answered.Store(x.ordinal)
-
 	results, err := forward.DecodeResults(response, len(x.attempts))
 	if err != nil {
 		return err
@@ -420,12 +412,6 @@ func (x *exchange) watch() {
 		return
 	}
 
-	// While earlier requests get responses, this one is still queued behind them, and a second copy would be too.
-	if answered := x.link.answered.Load(); answered > x.answered && answered < x.ordinal {
-		x.answered = answered
-		x.began = x.link.p.env.Clock.Now()
-	}
-
 	if x.suspect != nil {
 		if cause := x.staleLocked(x.suspect); cause != nil {
 			x.cancel(cause)
@@ -452,7 +438,7 @@ func (x *exchange) staleLocked(a *attempt) error {
 		if node, term := r.Leader(); node != x.link.node || (term != a.term && a.term != 0) {
 			return errLeaderChanged
 		}
-	} else if env.Clock.Now().Sub(x.began) >= a.timeout {
+	} else if env.Clock.Now().Sub(x.began) >= max(a.timeout, x.link.window.patience()) {
 		return context.DeadlineExceeded
 	}
 	return nil

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/overload"
 	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/record"
 )
@@ -26,10 +27,11 @@ type splitCall struct {
 // share is the part of a splitCall that goes to one partition.
 type share struct {
 	queue   *queue
-	indexes []int   // of its records in the call
-	pieces  []*call // each fits in one batch
-	counts  []int   // records in each piece
-	inDoubt bool    // under the queue's lock: a canceled piece may be appended, so earlier ones must stay
+	indexes []int           // of its records in the call
+	pieces  []*call         // each fits in one batch
+	counts  []int           // records in each piece
+	ticket  overload.Ticket // of the partition's limiter; only for a share of one piece
+	inDoubt bool            // under the queue's lock: a canceled piece may be appended, so earlier ones must stay
 }
 
 // scatter appends records to the partitions of their keys.
@@ -67,7 +69,7 @@ func (p *Producer) scatter(ctx context.Context, v *topicView, records []record.R
 		}
 		s.cut(sh, selected)
 	}
-	return s.runAdmitted(ctx, p, v.limiter)
+	return s.runAdmitted(ctx, p)
 }
 
 // produceSplit appends several batches of records to one partition.
@@ -100,6 +102,9 @@ func (s *splitCall) cut(sh *share, records []record.Record) {
 func (s *splitCall) run(ctx context.Context, p *Producer) ([]record.Position, error) {
 	since := p.env.Clock.Now()
 	if err := p.reserve(ctx, s.size); err != nil {
+		for _, sh := range s.shares {
+			sh.ticket.Done(err)
+		}
 		return nil, request.Explain(ctx, err, "produce to %q", s.shares[0].queue.topic)
 	}
 	for _, sh := range s.shares {
@@ -117,6 +122,7 @@ func (s *splitCall) wait(ctx context.Context) ([]record.Position, error) {
 		indexes := sh.indexes
 		for _, count := range sh.counts {
 			result := sh.next(ctx)
+			sh.ticket.Done(result.err)
 			if result.err != nil {
 				failed += count
 				if cause == nil || (request.IsUnknown(result.err) && !request.IsUnknown(cause)) {

@@ -8,7 +8,6 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/overload"
 	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
 	"github.com/stelelog/stele/topic/record"
@@ -21,7 +20,6 @@ type topicView struct {
 	stale   <-chan struct{}         // closed when the metadata changed
 	suspect atomic.Bool             // a partition reported that the incarnation was deleted
 	sticky  *sticky                 // chooses the partition for records without keys
-	limiter *overload.Limiter       // of the calls for several partitions; may be nil
 }
 
 func (v *topicView) fresh() bool {
@@ -100,12 +98,10 @@ func (p *Producer) cacheTopic(found metastore.Topic) (*topicView, bool) {
 			}
 		}
 		v.sticky = old.sticky
-		v.limiter = old.limiter
 		v.queues = old.queues
 		old = nil
 	} else {
 		v.sticky.current.Store(uint32(p.env.Rand())) // spreads short-lived producers
-		v.limiter = p.newLimiter("topic " + t.Name)
 	}
 
 	if len(v.queues) != len(t.Partitions) {

@@ -37,10 +37,11 @@ type window struct {
 
 	mu      sync.Mutex
 	limit   overload.ByteLimit
-	bytes   int       // of flights
-	flights list.List // of *flight, the oldest first
-	acked   time.Time // when a batch last succeeded
-	passing int       // the bytes of flights that have passed the held queues; not part of bytes
+	bytes   int           // of flights
+	flights list.List     // of *flight, the oldest first
+	acked   time.Time     // when a batch last succeeded
+	latest  time.Duration // the latency of that batch
+	passing int           // the bytes of flights that have passed the held queues; not part of bytes
 
 	held    []*queue // in the order of their turns
 	serving bool     // serve is running
@@ -74,6 +75,14 @@ func (w *window) share() int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.limit.Bytes / windowBatches
+}
+
+// patience returns how long a response may take although the node is working. A batch that was sent again
+// before that would only add to the queue that delays it.
+func (w *window) patience() time.Duration {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return 5 * w.latest
 }
 
 // enter returns room for the next batch of q, which has between least and most bytes. If there is none, it returns
@@ -110,6 +119,7 @@ func (w *window) enter(q *queue, least, most int, hasTurn bool) *flight {
 
 	if w.bytes == 0 && f.sent.Sub(w.acked) > idleAfter {
 		w.limit.Shortest = 0
+		w.latest = 0
 	}
 	f.countLocked(f.bytes)
 	f.load = w.bytes + w.passing
@@ -158,6 +168,7 @@ func (w *window) learnLocked(f *flight, now time.Time) {
 	}
 	w.limit.Observe(s, now)
 	w.acked = now
+	w.latest = s.Took
 	w.probe = 0
 
 	// Links and journals keep their order, so a batch that has waited twice as long is in neither.
