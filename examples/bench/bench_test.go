@@ -74,6 +74,11 @@ func TestModes(t *testing.T) {
 	r = run("restart")
 	require.Equal(t, before+1000+1, r.ReadBack)
 	require.True(t, 0 < r.Ready && r.Ready <= r.FirstAck)
+
+	k.deadline = 20 * time.Millisecond
+	r = run("overload")
+	require.Len(t, rowsOf([]result{r}), len(loadFactors))
+	require.Greater(t, r.ReadBack, uint64(k.Partitions))
 }
 
 // TestReadBackTells sends one record at a time, through nodes that do not lead.

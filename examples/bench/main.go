@@ -6,7 +6,7 @@
 //
 //	go run ./examples/bench                                   # 16 partitions, 1 KiB, 512 in flight
 //	go run ./examples/bench -partitions 1,16,128 -value-size 128,1024 -inflight 1,512
-//	go run ./examples/bench -mode consume                     # or idle, failover, restart
+//	go run ./examples/bench -mode consume                     # or idle, failover, restart, overload
 //	go run ./examples/bench -cpuprofile cpu.out -memprofile mem.out
 //
 // With lists, one cluster after the other is made, and each has a line in the
@@ -24,6 +24,10 @@
 //	          leads partition 0 is aborted, as a crash would end it, and opened
 //	          again
 //	restart   -load bytes are produced, then all nodes are closed and opened again
+//	overload  -inflight callers that wait for each result find the capacity. Then
+//	          independent calls with a -deadline arrive at 0.5 to 5 times that rate,
+//	          all through one node. Three deadlines of warm-up are not counted, and
+//	          the stored records are only counted, not read.
 //
 // Records are sent through the node that leads their partition, or, with
 // -via other, through one that does not and has to pass them on. With -via keyed,
@@ -57,6 +61,9 @@
 //	back          from opening the node again until it is ready
 //	close, ready  of all nodes, one after the other; ready: every partition has a leader
 //	first ack     from the opening of the first node to the first acknowledged record
+//	load          the offered rate that was aimed at, as a multiple of the capacity
+//	shed/s        calls that failed with ErrOverloaded, and so had no effect
+//	failed/s      calls that failed otherwise, or whose outcome is unknown
 //
 // Figures of two runs differ by a tenth easily; on a machine that does
 // something else meanwhile they mean nothing.
@@ -95,7 +102,7 @@ type options struct {
 	mode, dir, via                   string
 	partitions, valueSizes, inflight []int
 	nodes                            int
-	duration                         time.Duration
+	duration, deadline               time.Duration
 	load                             int64
 	asJSON                           bool
 	cpuProfile, memProfile           string
@@ -111,6 +118,7 @@ type cell struct {
 	Inflight   int    `json:"inflight"` // over all partitions
 
 	duration time.Duration
+	deadline time.Duration
 	load     int64
 	dir      string
 	tick     time.Duration // 0: the default
@@ -118,7 +126,7 @@ type cell struct {
 
 func parse(args []string) (o options, err error) {
 	f := flag.NewFlagSet("bench", flag.ExitOnError)
-	f.StringVar(&o.mode, "mode", "produce", "produce, consume, idle, failover or restart")
+	f.StringVar(&o.mode, "mode", "produce", "produce, consume, idle, failover, restart or overload")
 	f.StringVar(&o.dir, "dir", os.TempDir(), "where the clusters' directories are made, and removed again")
 	f.StringVar(&o.via, "via", "leader", "produce through each partition's leader, through an other node, or keyed through one node")
 	partitions := f.String("partitions", "16", "a list: partitions of the topic")
@@ -126,6 +134,7 @@ func parse(args []string) (o options, err error) {
 	inflight := f.String("inflight", "512", "a list: records on their way at once, over all partitions")
 	f.IntVar(&o.nodes, "nodes", 3, "nodes, all of which hold all partitions: 1 to 5")
 	f.DurationVar(&o.duration, "duration", 5*time.Second, "how long is measured, where the mode has no end of its own")
+	f.DurationVar(&o.deadline, "deadline", 2*time.Second, "how long each call of the mode overload may take")
 	f.Int64Var(&o.load, "load", 256<<20, "bytes of values to produce before consume and restart")
 	f.BoolVar(&o.asJSON, "json", false, "print a line of JSON for each cluster instead of the table")
 	f.StringVar(&o.cpuProfile, "cpuprofile", "", "write a processor profile of the whole run to this file")
@@ -154,13 +163,15 @@ func numbers(list string) (ns []int, err error) {
 func (o options) validate() error {
 	switch {
 	case modes[o.mode] == nil:
-		return fmt.Errorf("-mode %s: want produce, consume, idle, failover or restart", o.mode)
+		return fmt.Errorf("-mode %s: want produce, consume, idle, failover, restart or overload", o.mode)
 	case o.via != "leader" && o.via != "other" && o.via != "keyed":
 		return fmt.Errorf("-via %s: want leader, other or keyed", o.via)
 	case o.nodes < 1 || o.nodes > 5:
 		return fmt.Errorf("-nodes %d: want 1 to 5", o.nodes)
 	case o.mode == "failover" && o.nodes < 3, o.via == "other" && o.nodes < 2:
 		return fmt.Errorf("-nodes %d: too few for that", o.nodes)
+	case o.deadline <= 0:
+		return fmt.Errorf("-deadline %v: want more than 0", o.deadline)
 	case o.duration <= 0 || o.load < 1:
 		return fmt.Errorf("-duration %v, -load %d: want more than 0", o.duration, o.load)
 	}
@@ -180,6 +191,7 @@ var modes = map[string]func(context.Context, cell, *cluster) (result, error){
 	"idle":     idle,
 	"failover": failover,
 	"restart":  restart,
+	"overload": overload,
 }
 
 func run(ctx context.Context, o options) error {
@@ -195,6 +207,7 @@ func run(ctx context.Context, o options) error {
 					ValueSize:  size,
 					Inflight:   inflight,
 					duration:   o.duration,
+					deadline:   o.deadline,
 					load:       o.load,
 					dir:        o.dir,
 				})

@@ -41,6 +41,9 @@ type result struct {
 	Ready    float64 `json:"ready_ms,omitempty"`
 	FirstAck float64 `json:"first_ack_ms,omitempty"`
 
+	Curve []point `json:"curve,omitempty"`
+	point point   // the one that a row of the table shows
+
 	ReadBack uint64 `json:"read_back"` // records, which were all that were acknowledged
 }
 
@@ -114,6 +117,28 @@ var columns = map[string][]column{
 		{"ready ms", "%.0f", func(r *result) any { return r.Ready }},
 		{"first ack ms", "%.0f", func(r *result) any { return r.FirstAck }},
 	},
+	"overload": {
+		{"capacity/s", "%.0f", func(r *result) any { return r.RecordsPerS }},
+		{"load", "%.1f", func(r *result) any { return r.point.Factor }},
+		{"offered/s", "%.0f", func(r *result) any { return r.point.Offered }},
+		{"succeeded/s", "%.0f", func(r *result) any { return r.point.Succeeded }},
+		{"shed/s", "%.0f", func(r *result) any { return r.point.Shed }},
+		{"failed/s", "%.0f", func(r *result) any { return r.point.Failed }},
+	},
+}
+
+// rowsOf returns a row for each result, or for each point of its curve.
+func rowsOf(results []result) (rows []result) {
+	for _, r := range results {
+		if r.Curve == nil {
+			rows = append(rows, r)
+		}
+		for _, p := range r.Curve {
+			r.point = p
+			rows = append(rows, r)
+		}
+	}
+	return rows
 }
 
 func writeTable(w io.Writer, mode string, results []result) error {
@@ -124,11 +149,10 @@ func writeTable(w io.Writer, mode string, results []result) error {
 	}
 	fmt.Fprintln(t, strings.Join(append(head, "read back", ""), "\t"))
 
-	for i := range results {
-		r := &results[i]
+	for _, r := range rowsOf(results) {
 		fmt.Fprintf(t, "%d\t%d\t%d\t%d\t", r.Nodes, r.Partitions, r.ValueSize, r.Inflight)
 		for _, c := range columns[mode] {
-			fmt.Fprintf(t, c.format+"\t", c.value(r))
+			fmt.Fprintf(t, c.format+"\t", c.value(&r))
 		}
 		fmt.Fprintf(t, "%d\t\n", r.ReadBack)
 	}
