@@ -116,6 +116,7 @@ type planNode struct {
 	lost       bool // dead for so long that its replicas are rebuilt
 	disposable bool
 	zone       string
+	zoneDue    bool           // it may be about to announce a zone
 	open       bool           // it may receive replicas
 	gives      bool           // balancing may take its replicas: it is open, or would be if its disk were not full
 	lastResort bool           // it would be open if it were not stopping

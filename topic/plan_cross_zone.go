@@ -44,8 +44,14 @@ func (p *planner) mayCrossZones(pp *planPartition, from, to *planNode) bool {
 	}
 
 	// A node that has just joined may turn out to have room in the right zone.
-	awaited := func(n *planNode) bool { return n.unmeasured && !p.crowdsZone(pp, from, n) }
+	awaited := func(n *planNode) bool { return n.zoneDue || (n.unmeasured && !p.crowdsZone(pp, from, n)) }
 	if p.bestNode(pp, from, awaited) != nil {
+		return false
+	}
+
+	// The destination can take only one replica of pp, and one from a full disk in its own zone comes first.
+	needsIt := func(n *planNode) bool { return n.zone == to.zone && n.pressure() == full }
+	if slices.ContainsFunc(p.nodesAfter(pp, from, nil), needsIt) {
 		return false
 	}
 

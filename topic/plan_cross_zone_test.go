@@ -2,6 +2,7 @@ package topic
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -26,6 +27,7 @@ func TestReliefCrossesZonesOnlyAsALastResort(t *testing.T) {
 		"a target in its zone":      {zones: "abcac", full: nodes{3}, behind: nodes{3}, movesTo: nodes{5}},
 		"a target yet to report":    {zones: "abcac", full: nodes{3}, behind: nodes{3}, unmeasured: 5},
 		"a full target in its zone": {zones: "abcac", full: nodes{3, 5}, behind: nodes{3}, movesTo: nodes{4}, listed: true},
+		"another replica needs it":  {zones: "abcc", full: nodes{2, 3}, behind: nodes{2, 3}, movesTo: nodes{4}},
 		"one per partition":         {zones: "abcaa", full: nodes{2, 3}, behind: nodes{2, 3}, movesTo: nodes{4}, listed: true},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -70,6 +72,27 @@ func TestReliefCrossesZonesOnlyAsALastResort(t *testing.T) {
 			require.False(t, listed)
 		})
 	}
+}
+
+func TestReliefWaitsBrieflyForTheZoneOfANewNode(t *testing.T) {
+	topic := topicOf(3, placedOn(0, 1, 2, 3))
+	logs := map[raftlog.GroupID]int64{topic.Partitions[0].Group: 100}
+	members := membersWith(make([]metastore.Liveness, 4)...)
+	policy := planPolicy{balance: true, disks: map[raftlog.NodeID]*move.Disk{4: {Capacity: 1000}}}
+
+	var memo planMemo
+	joined := time.Unix(1, 0)
+	require.Empty(t, memo.zonesDue(members, joined), "a cluster without zones never waits")
+
+	for i, zone := range []string{"a", "b", "c"} {
+		members[i].Zone = zone
+		policy.disks[members[i].Node] = &move.Disk{Capacity: 100, Logs: logs}
+	}
+	policy.zoneDue = memo.zonesDue(members, joined)
+	require.Empty(t, settle(t, members, topic, policy))
+
+	policy.zoneDue = memo.zonesDue(members, joined.Add(zoneWait))
+	require.Len(t, settle(t, members, topic, policy), 1)
 }
 
 func TestAFollowerOfABusyPartitionHasNotFallenBehind(t *testing.T) {

@@ -16,6 +16,7 @@ type planPolicy struct {
 	stuck   map[raftlog.NodeID]int        // recent moves that got stuck, by destination
 	disks   map[raftlog.NodeID]*move.Disk // of the members that have responded; nil if none is asked
 	behind  map[replicaOn]bool            // see fallenBehind; known only while a disk is full
+	zoneDue []raftlog.NodeID              // members that may be about to announce a zone
 	leaders bool                          // even out the preferred leaders
 	delayed []raftlog.NodeID              // members that have failed repeatedly
 }
@@ -30,6 +31,7 @@ func (p *planner) run(limit int, policy planPolicy) Plan {
 	}
 	for _, n := range p.nodes {
 		n.delayed = slices.Contains(policy.delayed, n.id)
+		n.zoneDue = slices.Contains(policy.zoneDue, n.id)
 		if n.anchors() {
 			p.fixed++
 		}

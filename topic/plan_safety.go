@@ -53,9 +53,9 @@ func survivesAnyZone(nodes []*planNode) bool {
 // disposable disk must stay free to replace that.
 func (p *planner) isFree(pp *planPartition) bool { return p.hasQuorum(pp, -1) && !p.losesDisk(pp) }
 
-// crowdsZone reports whether a move would put more replicas of pp in one zone.
+// crowdsZone reports whether a move might put more replicas of pp in one zone.
 func (p *planner) crowdsZone(pp *planPartition, from, to *planNode) bool {
-	return p.crowding(pp, to, from) > p.crowding(pp, from, from)
+	return to.zoneDue || p.crowding(pp, to, from) > p.crowding(pp, from, from)
 }
 
 // mayBalance reports whether a replica of pp may move although it need not, probation aside.

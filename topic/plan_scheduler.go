@@ -45,6 +45,8 @@ const (
 	// disksWait is how long they may take. Before a move, a slow member must not delay the others' copies.
 	disksWait           = 2 * time.Second
 	disksWaitBeforeMove = 250 * time.Millisecond
+	// zoneWait is how long a member may take to announce its zone, which it does after joining.
+	zoneWait = 30 * time.Second
 )
 
 // run starts planned moves while this node leads the metadata. It plans after every
@@ -216,6 +218,27 @@ type planMemo struct {
 
 	leaders leaderReports // as of awaited
 	behind  map[replicaOn]bool
+
+	zoneless map[raftlog.NodeID]time.Time // monotonic; when each member without a zone was first seen
+}
+
+// zonesDue returns the members that may be about to announce a zone. A replica that moved to one of them
+// could end up in the wrong zone, and could not return to a full disk.
+func (memo *planMemo) zonesDue(members []metastore.Member, now time.Time) (due []raftlog.NodeID) {
+	anyZone := slices.ContainsFunc(members, func(m metastore.Member) bool { return m.Zone != "" })
+	before := memo.zoneless
+	memo.zoneless = map[raftlog.NodeID]time.Time{}
+
+	for _, m := range members {
+		if !anyZone || m.Zone != "" {
+			continue
+		}
+		memo.zoneless[m.Node] = cmp.Or(before[m.Node], now)
+		if now.Sub(memo.zoneless[m.Node]) < zoneWait {
+			due = append(due, m.Node)
+		}
+	}
+	return due
 }
 
 // planned returns the moves to start now or, once all moves have ended, the preferred leaders to change.
@@ -229,6 +252,7 @@ func (s *moveScheduler) planned(memo *planMemo) (moves []PlannedMove, leaders []
 		stuck:   s.mover.StuckMoves(),
 		disks:   memo.disks,
 		behind:  memo.behind,
+		zoneDue: memo.zonesDue(members, clock.System().Now()),
 		leaders: !s.cfg.NoHandBack && meta.ClusterVersion() >= since.LeaderBalance,
 	}
 	policy.lost, _ = s.lostNodes(members)
@@ -280,7 +304,8 @@ func (s *moveScheduler) members() []metastore.Member {
 func (memo *planMemo) holdsFor(members []metastore.Member, policy planPolicy) bool {
 	sameVersion := memo.policy.shrink == policy.shrink && memo.policy.leaders == policy.leaders
 	sameFailures := slices.Equal(memo.policy.lost, policy.lost) && slices.Equal(memo.policy.delayed, policy.delayed)
-	return memo.settled && sameVersion && sameFailures && maps.Equal(memo.policy.stuck, policy.stuck) &&
+	sameZones := slices.Equal(memo.policy.zoneDue, policy.zoneDue)
+	return memo.settled && sameVersion && sameFailures && sameZones && maps.Equal(memo.policy.stuck, policy.stuck) &&
 		slices.EqualFunc(memo.members, members, func(a, b metastore.Member) bool {
 			a.Liveness.Stamp = b.Liveness.Stamp // ignore heartbeats
 			return a == b

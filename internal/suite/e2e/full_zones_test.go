@@ -152,3 +152,14 @@ func TestTrimmingWorksWhenOnlyTheLeaderHasRoom(t *testing.T) {
 		}
 	})
 }
+
+// A trim cannot help that follower, which has no room for the entries before it.
+//
+// Property: S6
+func TestANewNodeFreesAFollowerThatHasFallenBehind(t *testing.T) {
+	longtest.Skip(t)
+	fillZones(t, []int64{6 << 20, 6 << 20, 2 << 20}, func(z *fullZones) {
+		z.startIn(z.Add(), 'c')
+		z.Eventually(func() bool { return !z.Node(2).Status().Disk.Full }, "the small disk has room")
+	})
+}
