@@ -14,6 +14,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/overload"
 	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
@@ -54,13 +55,14 @@ func (h extHost) Env() ext.Env {
 		Rand:        c.Rand,
 		CallTimeout: c.CallTimeout,
 		Sender:      h.m.sender,
-		Overload:    h.m.producers.Overload(),
 		Admit:       h.m.admission(),
 		Propagator:  h.m.propagator,
 		Time:        h.m.time,
 		ErasureStep: h.m.erasureStep(),
 	}
 }
+
+func (h extHost) Overload() *overload.Monitor { return h.m.producers.Overload() }
 
 func (h extHost) Serve(id ext.ID, newServer func(ext.Leader) ext.Server) {
 	x := &h.m.ext

@@ -39,6 +39,6 @@ func (s *Service) limiterFor(topic string, first ext.Partition, awaitsDelivery b
 	if awaitsDelivery {
 		what = fmt.Sprintf("partition %s/%d", topic, first.Index)
 	}
-	all.by[first] = s.env.Overload.NewLimiter(s.env.Life, what)
+	all.by[first] = s.host.Overload().NewLimiter(s.env.Life, what)
 	return all.by[first]
 }

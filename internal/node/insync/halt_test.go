@@ -3,13 +3,13 @@ package insync
 import (
 	"fmt"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -79,7 +79,7 @@ func TestASoleMemberThatCannotHandOverHalts(t *testing.T) {
 
 func TestReasonsThatAlternateAreNoProgress(t *testing.T) {
 	for reasons, listed := range map[int]int{2: 1, 100: 0} {
-		synctest.Test(t, func(t *testing.T) {
+		virtual.Test(t, func(t *testing.T) {
 			list := problem.NewList("a")
 			r := newReporter(list)
 			for minute := range 15 {

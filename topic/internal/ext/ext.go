@@ -215,8 +215,6 @@ type Env struct {
 	Sender      *send.Sender // copies stored records to other partitions
 	Admit       admit.Rules  // checks the records of callers
 
-	// Overload creates the limiters of calls that may be shed.
-	Overload *overload.Monitor
 	// Propagator carries trace context through records. It may be nil.
 	Propagator *trace.Propagator
 	// Time is the cluster's time, for durations that outlive a call.
@@ -228,6 +226,8 @@ type Env struct {
 // A Host connects features to a node's partitions. It is safe for concurrent use.
 type Host interface {
 	Env() Env
+	// Overload creates the limiters of calls that may be shed.
+	Overload() *overload.Monitor
 	// Serve registers a feature's server. newServer must not block.
 	Serve(id ID, newServer func(Leader) Server)
 	// AfterAdd registers f to be called for a topic whose partition count has grown. AddPartitions
