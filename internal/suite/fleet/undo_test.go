@@ -91,17 +91,19 @@ func (u undo) play(f *fleet) (outcome string) {
 			continue
 		}
 
-		if group := d.withoutMajorityOfDisks(); group != "" {
-			probed := slices.ContainsFunc(d.pods, func(p *pod) bool { return p.probed && !p.created.Before(undone) })
-			require.False(f, probed, "a probe has passed, and %s has lost a majority of its disks", group)
-			require.True(f, u.crashes && f.size == 1 || u.grace == shortGrace, "%s has lost a majority of its disks", group)
-			return "a majority was deleted before any probe"
+		if u.isExcepted(d, undone) {
+			return excepted
 		}
 		if code := d.advises("in place"); code != "" && outcome == "finished" {
 			d.note("following the advice of %s", code)
 			d.setOldImage()
 			outcome = "finished after the advice of " + code
 		}
+	}
+
+	d.runFor(10 * time.Second) // Kubernetes can report success before the leaders miss a deleted pod
+	if u.isExcepted(d, undone) {
+		return excepted
 	}
 
 	// The last old pod of a fleet of two cannot leave, and ends with its grace period.
@@ -119,6 +121,21 @@ func (u undo) play(f *fleet) (outcome string) {
 	f.requireWritable("orders")
 	load.verify()
 	return outcome
+}
+
+const excepted = "a majority was deleted before any probe"
+
+// isExcepted reports whether a group has lost a majority of its disks. It fails unless the manual states that case.
+func (u undo) isExcepted(d *deployment, undone time.Time) bool {
+	group := d.withoutMajorityOfDisks()
+	if group == "" {
+		return false
+	}
+
+	probed := slices.ContainsFunc(d.pods, func(p *pod) bool { return p.probed && !p.created.Before(undone) })
+	require.False(d, probed, "a probe has passed, and %s has lost a majority of its disks", group)
+	require.True(d, (u.crashes && d.size == 1) || u.grace == shortGrace, "%s has lost a majority of its disks", group)
+	return true
 }
 
 // advises returns the code of a problem that a running node lists with these words in its advice, or "".
@@ -154,7 +171,11 @@ func (f *fleet) withoutMajorityOfDisks() string {
 
 	for _, t := range f.first().Internals().Meta.Topics() {
 		for _, p := range t.Partitions {
-			if !standing.Majority(p.Replicas, func(a metastore.Assignment) bool { return exists[a.Node] }) {
+			replicas := p.Replicas
+			if len(replicas) == 1 && p.Target.Adds() && f.problem("partitions_offline").Code != "" {
+				replicas = []metastore.Assignment{replicas[0], p.Target.Add} // it votes before the metadata knows
+			}
+			if !standing.Majority(replicas, func(a metastore.Assignment) bool { return exists[a.Node] }) {
 				return fmt.Sprintf("%s/%d", t.Name, p.Index)
 			}
 		}
