@@ -249,6 +249,14 @@ func (d *Daemon) close(signals <-chan os.Signal) error {
 	}
 	enough()
 
+	// The program may have producers of its own. Their records belong in the archive's last point.
+	topics := d.Node.Internals().Topics // nil if the node has not joined
+	if topics != nil {
+		records, enough := context.WithTimeout(ctx, timeout/10)
+		topics.Internals().FinishProducers(records)
+		enough()
+	}
+
 	last, enough := context.WithTimeout(ctx, timeout/5)
 	d.stopArchive(last)
 	enough()
@@ -258,6 +266,12 @@ func (d *Daemon) close(signals <-chan os.Signal) error {
 	close(done)
 	<-aborted
 	_ = d.server.Close()
+
+	if topics != nil {
+		if lost := topics.Internals().Undelivered(); lost != nil {
+			d.Log.Error("stopped with records still in a producer", zap.Error(lost))
+		}
+	}
 
 	switch {
 	case errors.Is(late, context.DeadlineExceeded):
