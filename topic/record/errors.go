@@ -227,7 +227,7 @@ type PartialError struct {
 }
 
 func (e *PartialError) Error() string {
-	return fmt.Sprintf("topic: %d records were not appended: %s", e.Failed, wire.ErrorText(e.Err))
+	return fmt.Sprintf("topic: %d records may not have been appended: %s", e.Failed, wire.ErrorText(e.Err))
 }
 
 // Is matches raftlog.ErrOutcomeUnknown, the outcome of the call as a whole.
