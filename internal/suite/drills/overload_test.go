@@ -18,7 +18,7 @@ import (
 
 var overloadDrills = []drill{{
 	code:   "overloaded",
-	detail: "partition orders/0",
+	detail: "is overloaded",
 	cause: func(t *testing.T) (*stele.Node, func()) {
 		c := startSimulated(t, 1, nil)
 		node := c.Node(0)

@@ -3,6 +3,7 @@
 package pressure
 
 import (
+	"context"
 	"slices"
 	"testing"
 	"time"
@@ -10,6 +11,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 )
@@ -65,7 +67,6 @@ func (c *cluster) limit(b bottleneck) {
 // everyChange lists the cells of the table that run without the long suite.
 var everyChange = []string{
 	"records/link/client-0",
-	"transactions/link/client-0",
 }
 
 func TestEveryWayToWriteUnderPressure(t *testing.T) {
@@ -83,6 +84,64 @@ func TestEveryWayToWriteUnderPressure(t *testing.T) {
 
 func TestManyClientsShareAnOverloadedCluster(t *testing.T) {
 	runCell(t, way{name: "records", writer: recordsOfManyClients, useful: 80}, slowDisks, client)
+}
+
+func TestOneCallPerPartitionCanBeTooMany(t *testing.T) {
+	longtest.Skip(t)
+	virtual.Test(t, func(t *testing.T) {
+		const size = 128_000
+		c := start(t, client, 48, smallestMemory)
+		p := c.producer(c.Current(), stele.ProducerConfig{})
+
+		l := &load{cluster: c}
+		l.stored = c.storedRecords
+		l.write = func(ctx context.Context, id int) error {
+			r := recordOf(id)
+			r.Value = slices.Repeat(r.Value, size/recordBytes)
+			_, err := p.Produce(ctx, orders, r)
+			return err
+		}
+
+		c.limit(thinLink)
+		capacity := int(thinLink.linkBits / 8 / size)
+		l.offer(3*capacity, 6)
+		counts := l.offer(3*capacity, 30)
+		t.Logf("%d of a possible %d calls succeed, and %d are shed", counts[success], 30*capacity, counts[shed])
+		assert.Greater(t, counts[success], 30*capacity*8/10)
+		assert.Less(t, counts[rejected]+counts[unknown], counts[shed]/5)
+
+		c.limit(bottleneck{})
+		l.requireTrueOutcomes()
+	})
+}
+
+func TestTheTimeoutsOfADeadPartitionDelayNoOther(t *testing.T) {
+	longtest.SkipSlow(t)
+	virtual.Test(t, func(t *testing.T) {
+		c := start(t, client, 1, smallestMemory)
+		c.Create("single", stele.TopicConfig{Partitions: 3, Replicas: 1})
+		p := c.producer(c.Current(), stele.ProducerConfig{})
+
+		dead := c.Leader("single", 0)
+		require.NotEqual(t, dead, c.Leader("single", 1))
+		c.OK(p.ProduceTo(c.Ctx, "single", 1, recordOf(0))) // the first call needs the metadata
+		c.Partition(dead)
+		c.CutClient(c.Current(), dead)
+
+		l := &load{cluster: c}
+		l.write = func(ctx context.Context, id int) error {
+			_, err := p.ProduceTo(ctx, "single", 0, recordOf(id))
+			return err
+		}
+		defer l.calls.Wait()
+
+		for round := range 5 {
+			require.Zero(t, l.offer(50, 3)[success])
+			began := time.Now()
+			c.OK(p.ProduceTo(c.Within(deadline), "single", 1, recordOf(0)))
+			require.Less(t, time.Since(began), 50*time.Millisecond, "round %d", round)
+		}
+	})
 }
 
 // Once batches are large enough to be written only once, a sync also pays for all earlier batches of its log.

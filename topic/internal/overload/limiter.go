@@ -110,6 +110,7 @@ func (l *Limiter) Join(other Ticket) Ticket {
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	l.rule.relax(other.call.admitted)
 	return Ticket{l, l.rule.begin(other.call.admitted, other.call.timeout), other.deadline}
 }
 
@@ -139,7 +140,7 @@ func (l *Limiter) wait(ctx context.Context, place *list.Element) (Ticket, error)
 		err := &shedError{l.what, ctx.Err()}
 		l.monitor.noteShed(clock.System().Now(), err.Error())
 		return Ticket{}, err
-	case errors.Is(ctx.Err(), context.Canceled):
+	case errors.Is(ctx.Err(), context.Canceled) || lastLate == nil:
 		return Ticket{}, raftlog.Retry(ctx.Err())
 	}
 
@@ -173,6 +174,7 @@ func (t Ticket) Done(err error) {
 		return
 	}
 	now := clock.System().Now()
+	waited := t.call.timeout - t.deadline.Sub(now)
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -184,13 +186,15 @@ func (t Ticket) Done(err error) {
 		l.rule.succeeded(t.call, now)
 	case errors.Is(err, context.DeadlineExceeded) && !now.Before(t.deadline): // not a shorter timeout within the call
 		l.lastLate = err
-		l.rule.late(t.call, now)
+		l.rule.late(t.call, now, t.call.timeout)
+	case errors.Is(err, context.Canceled) && waited >= onset: // as when the client of an HTTP handler gives up
+		l.rule.late(t.call, now, waited)
 	}
 
 	// The newest calls have the most time left. Concurrent calls have no order that this could break.
 	for l.waiting.Len() > 0 {
 		w := l.waiting.Front().Value.(*waiter)
-		if !l.rule.admits(w.timeout) || !l.rule.hasTime(w.deadline.Sub(now)) {
+		if !l.rule.admits(w.timeout) || !l.rule.hasTime(w.timeout, w.timeout-w.deadline.Sub(now)) {
 			return
 		}
 		l.waiting.Remove(l.waiting.Front())

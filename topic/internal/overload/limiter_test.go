@@ -28,6 +28,7 @@ type server struct {
 	*Limiter
 	problems *problem.List
 	calls    sync.WaitGroup
+	cancels  bool // callers have distant deadlines, and cancel after their timeouts
 
 	mu       sync.Mutex
 	free     time.Time     // when it has served all calls so far
@@ -47,10 +48,9 @@ func run(t *testing.T, test func(*testing.T, *server)) {
 	})
 }
 
-func (s *server) serve(ctx context.Context) error {
+func (s *server) serve(ctx context.Context, deadline time.Time) error {
 	s.mu.Lock()
 	wait := max(time.Until(s.free), time.Until(s.downTill), 0)
-	deadline, _ := ctx.Deadline()
 	if wait < time.Until(deadline) {
 		s.free = time.Now().Add(wait + time.Second/capacity)
 	}
@@ -77,12 +77,18 @@ func (s *server) change(f func()) {
 }
 
 func (s *server) call(timeout time.Duration) error {
-	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	deadline := time.Now().Add(timeout)
+	ctx, cancel := context.WithDeadline(context.Background(), deadline)
 	defer cancel()
+	if s.cancels {
+		ctx, cancel = context.WithTimeout(context.Background(), 30*timeout)
+		defer cancel()
+		defer time.AfterFunc(timeout, cancel).Stop()
+	}
 
 	ticket, err := s.Admit(ctx)
 	if err == nil {
-		err = s.serve(ctx)
+		err = s.serve(ctx, deadline)
 		ticket.Done(err)
 	}
 	return err
@@ -151,6 +157,16 @@ func TestOverloadKeepsUsefulWork(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestCallersThatCancelBeforeTheirDeadlinesKeepUsefulWork(t *testing.T) {
+	run(t, func(t *testing.T, s *server) {
+		s.cancels = true
+		s.offer(3*capacity, 5*time.Second, time.Second)
+		during := s.offer(3*capacity, 5*time.Second, time.Second)
+		s.calls.Wait()
+		require.Greater(t, during.succeeded.Load(), int64(5*capacity*8/10))
+	})
 }
 
 func TestADelayThatTheDeadlineOutlastsFailsNothing(t *testing.T) {

@@ -23,10 +23,11 @@ type call struct {
 
 // A rule decides how many calls may be in progress. The zero value limits nothing.
 type rule struct {
-	limit   float64       // 0 while there is none
-	timeout time.Duration // the longest that a late call has had; calls with more time are not limited
-	active  int           // calls in progress
-	limited int           // those of them that count against the limit
+	limit    float64       // 0 while there is none
+	timeout  time.Duration // the longest that a late call has had; calls with more time are not limited
+	patience time.Duration // the longest that a late call's caller has waited; below timeout if callers cancel
+	active   int           // calls in progress
+	limited  int           // those of them that count against the limit
 
 	fastest time.Duration // of all successful calls, which is the latency without queues
 	latest  time.Duration // of the last successful call
@@ -50,7 +51,8 @@ func (r *rule) admits(timeout time.Duration) bool {
 
 // hasTime reports whether a call that has waited can still be expected to succeed. If no other is in progress, it
 // loses nothing by trying.
-func (r *rule) hasTime(left time.Duration) bool {
+func (r *rule) hasTime(timeout, waited time.Duration) bool {
+	left := min(timeout, r.patience) - waited
 	return r.active == 0 || left > r.latest+r.latest/2
 }
 
@@ -101,36 +103,38 @@ func (r *rule) succeeded(c call, now time.Time) {
 	}
 }
 
-// late accounts for a call that missed its deadline.
-func (r *rule) late(c call, now time.Time) {
+// late accounts for a call that missed its deadline, or that its caller canceled after waiting for some time.
+func (r *rule) late(c call, now time.Time, waited time.Duration) {
 	// A queue delays all calls alike. If a much newer call has succeeded, this one waited for something else.
 	took := now.Sub(c.admitted)
 	if r.newestSuccess.Sub(c.admitted) > took/2 {
 		return
 	}
 
-	if r.limit == 0 && now.Sub(r.lastLate) > max(c.timeout, onset) {
+	if r.limit == 0 && now.Sub(r.lastLate) > max(waited, onset) {
 		r.firstLate = now
 		r.timeout = 0
+		r.patience = 0
 	}
 	r.lastLate = now
 	r.needed = now
 	r.justified = now
 	r.timeout = max(r.timeout, c.timeout)
+	r.patience = max(r.patience, waited)
 
 	switch {
 	case r.limit == 0 && now.Sub(r.firstLate) >= onset:
 		// The calls in progress are those that arrived within one timeout.
-		share := min(float64(r.target(c))/float64(max(c.timeout, 1)), 1)
+		share := min(float64(r.target(c))/float64(max(waited, 1)), 1)
 		r.limit = max(float64(r.active)*share/firstCut, 1)
 	case r.limit > 0 && c.load > 0:
-		r.adjust(c, c.timeout, min(r.target(c), c.timeout/2))
+		r.adjust(c, waited, min(r.target(c), waited/2))
 	}
 }
 
 // target returns how long a limited call should take.
 func (r *rule) target(c call) time.Duration {
-	return r.fastest + time.Duration(queueShare*float64(max(c.timeout-r.fastest, 0)))
+	return r.fastest + time.Duration(queueShare*float64(max(min(c.timeout, r.patience)-r.fastest, 0)))
 }
 
 func (r *rule) adjust(c call, took, target time.Duration) {

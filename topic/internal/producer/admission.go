@@ -11,8 +11,11 @@ import (
 	"github.com/stelelog/stele/topic/record"
 )
 
-// Under overload, a blocking call waits in the limiter of its partition. A call for several partitions is
-// admitted or shed as a whole. Asynchronous calls have an order, and pass no limiter.
+// A blocking call counts in the limiter of each partition that it writes to. It also counts in the limiter of its
+// producer, because even one call per partition can be too many for the link or the disks that they share. It waits
+// only in the fullest limiter, since a second wait would leave its room in the first unused.
+//
+// A call is admitted or shed as a whole. Asynchronous calls have an order, and pass no limiter.
 
 // newLimiter returns a limiter, or nil if the producer's callers have asked not to wait for the cluster.
 func (p *Producer) newLimiter(what string) *overload.Limiter {
@@ -22,15 +25,52 @@ func (p *Producer) newLimiter(what string) *overload.Limiter {
 	return p.env.Overload.NewLimiter(p.lifetime, what)
 }
 
-// served returns the result of a call for its limiter. A conflict has passed through the log like a success.
-func served(err error) error {
-	if _, conflict := errors.AsType[*record.ConflictError](err); conflict {
-		return nil
-	}
-	return err
+// An admission holds the tickets of a call. The zero value is that of a call that passes no limiter.
+type admission struct {
+	partition, producer overload.Ticket
+	advanced            int64 // Producer.advanced when it was admitted
 }
 
-// runAdmitted runs a call for several partitions once the fullest of their limiters admits it.
+// admitTo waits until a call for q may begin.
+func (p *Producer) admitTo(ctx context.Context, q *queue) (a admission, err error) {
+	if _, timed := ctx.Deadline(); !timed {
+		return a, nil
+	}
+
+	switch {
+	case q.leaderless(): // its calls must not take the room of other partitions
+		a.partition, err = q.limiter.Admit(ctx)
+	case p.limiter.Usage() >= q.limiter.Usage():
+		a.producer, err = p.limiter.Admit(ctx)
+		a.partition = q.limiter.Join(a.producer)
+	default:
+		a.partition, err = q.limiter.Admit(ctx)
+		a.producer = p.limiter.Join(a.partition)
+	}
+
+	a.advanced = p.advanced.Load()
+	return a, err
+}
+
+// finishAdmitted reports the result of a call to its limiters.
+func (p *Producer) finishAdmitted(a admission, err error) {
+	if _, conflict := errors.AsType[*record.ConflictError](err); conflict {
+		err = nil // it has passed through the log like a success
+	}
+	if partial, ok := errors.AsType[*record.PartialError](err); ok {
+		err = partial.Err // other callers may see it, and none of their records was appended
+	}
+	a.partition.Done(err)
+
+	// An overloaded cluster still acknowledges batches. Without that, the fault may be of this partition alone.
+	if err != nil && p.advanced.Load() == a.advanced {
+		a.producer.Discard()
+	} else {
+		a.producer.Done(err)
+	}
+}
+
+// runAdmitted runs a call for several partitions once it is admitted.
 func (s *splitCall) runAdmitted(ctx context.Context, p *Producer) ([]record.Position, error) {
 	// A call of several batches for one partition is late because of its size. A call for a partition without a
 	// leader must still reach the other partitions.
@@ -42,18 +82,21 @@ func (s *splitCall) runAdmitted(ctx context.Context, p *Producer) ([]record.Posi
 	fullest := slices.MaxFunc(s.shares, func(a, b *share) int {
 		return cmp.Compare(a.queue.limiter.Usage(), b.queue.limiter.Usage())
 	})
-	ticket, err := fullest.queue.limiter.Admit(ctx)
+	a, err := p.admitTo(ctx, fullest.queue)
 	if err != nil {
 		return nil, request.Explain(ctx, err, "produce to %q", fullest.queue.topic)
 	}
 
-	// Waiting in a second limiter would leave the room in the first unused.
+	// Each partition's limiter gets the result of its own records.
 	for _, sh := range s.shares {
-		if sh == fullest {
-			sh.ticket = ticket
-		} else {
-			sh.ticket = sh.queue.limiter.Join(ticket)
+		if sh != fullest {
+			sh.ticket = sh.queue.limiter.Join(a.partition)
 		}
 	}
-	return s.run(ctx, p)
+	fullest.ticket = a.partition
+	a.partition = overload.Ticket{}
+
+	positions, err := s.run(ctx, p)
+	p.finishAdmitted(a, err)
+	return positions, err
 }

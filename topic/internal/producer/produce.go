@@ -400,7 +400,7 @@ func (p *Producer) reserve(ctx context.Context, size int) error {
 
 // send queues a blocking call, waits for its result and frees it.
 func (p *Producer) send(ctx context.Context, q *queue, c *call) (storage.Offset, error) {
-	ticket, err := q.limiter.Admit(ctx)
+	admitted, err := p.admitTo(ctx, q)
 	if err != nil {
 		c.free()
 		return record.NoOffset, request.Wrap(fmt.Sprintf("records for %v", q.at()), err)
@@ -408,7 +408,7 @@ func (p *Producer) send(ctx context.Context, q *queue, c *call) (storage.Offset,
 
 	e, hold, _ := p.sendAndHold(ctx, q, c)
 	hold.Release()
-	ticket.Done(served(e.err))
+	p.finishAdmitted(admitted, e.err)
 	return e.base, e.err
 }
 

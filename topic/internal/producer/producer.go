@@ -29,6 +29,7 @@ import (
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/admit"
 	"github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/topic/internal/overload"
 	"github.com/stelelog/stele/topic/internal/partition"
 	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
@@ -105,6 +106,7 @@ type Producer struct {
 	rank     int           // creation order within name, from 1
 	claimed  notify.Signal // mu.identity or mu.failed changed
 	calls    callPool
+	limiter  *overload.Limiter // of all its blocking calls; may be nil
 
 	forwards atomic.Bool  // all nodes understand forward requests
 	ofHost   atomic.Bool  // see GiveToHost
@@ -152,6 +154,7 @@ func (pool *Pool) New(cfg Config) (*Producer, error) {
 	p.mu.callingBack = map[*queue]bool{}
 	p.mu.links = map[storage.NodeID]*link{}
 	p.gate.p = p
+	p.limiter = p.newLimiter("the cluster or the link to it")
 
 	pool.mu.Lock()
 	defer pool.mu.Unlock()
