@@ -74,6 +74,25 @@ func TestShutdownThatRunsOutOfTimeStillTransfersLeadership(t *testing.T) {
 	}
 }
 
+func TestShutdownThatRunsOutOfTimeStillWaitsForCallbacks(t *testing.T) {
+	const limit = 5 * time.Second
+	feature.Run(t, 3, func(f *feature.Fixture) {
+		f.Create("orders", stele.TopicConfig{})
+		producer, err := f.Node(0).NewProducer(stele.ProducerConfig{})
+		require.NoError(f, err)
+
+		returned := make(chan struct{}, 1)
+		defer func() { <-returned }()
+		producer.ProduceAsync(f.Ctx, "orders", stele.Record{}, func(stele.Position, error) {
+			time.Sleep(limit + 2*time.Second)
+			returned <- struct{}{}
+		})
+
+		require.ErrorContains(f, f.Node(0).Shutdown(f.Within(limit)), "add a node")
+		require.Len(f, returned, 1)
+	}, disposable)
+}
+
 func TestShutdownOfAFixedNodeWaitsForItsTurn(t *testing.T) {
 	feature.Run(t, 3, func(f *feature.Fixture) {
 		f.Kill(0)
