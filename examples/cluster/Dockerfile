@@ -1,4 +1,5 @@
-# The image for kubernetes.yaml and deployment.yaml, with this example and the stele command. In the repository's root:
+# The image for kubernetes.yaml and deployment.yaml, which run the stele command. It also contains the
+# program cluster, which the manifests of earlier releases run. Build it in the repository's root:
 #
 #   docker build -f examples/cluster/Dockerfile -t stele-cluster:1.0.0 .
 #
@@ -11,7 +12,7 @@ COPY . .
 ARG PACKAGES="./examples/cluster ./topic/admin/cmd/stele"
 RUN CGO_ENABLED=0 go build -trimpath -o /out/ $PACKAGES
 
-# The manifests need sh, buckets need the public authorities, and recurring jobs need time zones.
+# The manifests need sh, buckets need the public CA certificates, and recurring jobs need time zones.
 FROM alpine:3.22
 RUN apk add --no-cache ca-certificates tzdata && mkdir /data && chown 1000:1000 /data
 COPY --from=build /out/ /usr/local/bin/

@@ -1,8 +1,9 @@
-# The archive of kubernetes.yaml or deployment.yaml. It has a file of its own, so that
-# `kubectl delete -f` on one of those keeps the only backup. Deleting this claim deletes the archive.
+# The volume for the archive, the continuous backup of the cluster in kubernetes.yaml or deployment.yaml.
+# Deleting this claim deletes the archive. The claim has its own file so that `kubectl delete -f` on
+# either manifest leaves the backup alone.
 #
-# Give it a class on other hardware, with hard links, where user 1000 of every pod may write.
-# Or use a bucket; see docs/archive.md.
+# Choose a storage class on different hardware from the data volumes. It must support hard links, and
+# user 1000 of every pod must be able to write to it. To use a bucket instead, see docs/archive.md.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:

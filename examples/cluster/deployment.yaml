@@ -1,38 +1,54 @@
-# Runs this example on Kubernetes as a fleet, whose disks go with their pods; see docs/fleet.md.
-# Prefer the StatefulSet in kubernetes.yaml if the disks can stay, and apply only one of the two.
-# Build an image from the Dockerfile beside this file, and put its name below. Then:
+# Runs a Stele cluster on Kubernetes as a Deployment, in which each disk is deleted with its pod.
+# docs/fleet.md explains the settings. If your disks can outlive their pods, prefer the StatefulSet
+# in kubernetes.yaml. Apply only one of the two files.
+#
+# Installing
+#
+# Provide two more machines than pods, so five machines for three pods. A rollout needs one for
+# the new pod, and one for a deleted pod that is still handing over its data. With four machines,
+# a pod can stay Pending during a rollback.
+#
+# Build an image from the Dockerfile beside this file, and put its name in `image` below. Then run:
 #
 #   echo "@members $(openssl rand -base64 32)" > keyring
 #   openssl rand -base64 32 > token
 #   kubectl create secret generic stele --from-file=keyring --from-file=token
 #   kubectl apply -f archive.yaml -f deployment.yaml
 #
-# On the first day, no pod gets ready until you run these. Repeat the second after losing every disk:
+# No pod becomes ready until you create the archive and the cluster. "example" is the default cluster
+# name of `stele node`. Run these commands once. If you ever lose every disk, repeat only the second.
 #
-#   kubectl exec deploy/stele -- cluster archive init -store /archive -cluster example
-#   kubectl exec deploy/stele -- cluster init -http localhost:8100 -api-token-file /etc/stele/token
+#   kubectl exec deploy/stele -- stele archive init -store /archive -cluster example
+#   kubectl exec deploy/stele -- stele init -http localhost:8100 -api-token-file /etc/stele/token
 #
-# Provide two machines more than there are replicas, so five: one for the new pod of a rollout,
-# and one for a deleted pod that is still handing over. With four, a rollback can stay Pending.
+# To run your own program built on package topic/service, replace `stele node` below with the
+# program's name and `-serve :8080`. Add that port to the Service stele-http, and give
+# `stele archive init` your program's cluster name.
 #
-# A certificate must contain its node's name, and these pods get random ones. So they prove a
-# secret, which encrypts nothing: keep the pod network private, or let it encrypt. Workers connect
-# to stele:7100. Give each user a line in the keyring, and one in the rules; see docs/security.md.
+# Connecting
 #
-# For a program built on package topic/service, replace `cluster node` with its name and
-# `-serve :8080`, add that port to stele-http, and run the first day's steps with `stele`.
+# The nodes authenticate with a shared secret instead of TLS, because a certificate must contain its
+# node's name and these pods get random names. The secret does not encrypt traffic, so use a
+# private or encrypted pod network.
 #
-# Scaling down obeys neither the probes nor the disruption budget. Remove one pod at a time,
-# wait until it is gone, and keep three.
+# Go clients, such as workers, connect to stele:7100. Add a line for each user to the keyring and
+# to the rules below. See docs/security.md.
 #
-# Rolling back: do not delete pods that crash, because their disks may hold a majority. First
-# restart the old image in place, and undo the rollout once `stele health` lists nothing offline:
+# Scaling down
+#
+# Kubernetes ignores the probes and the disruption budget when it scales down. Remove one pod at
+# a time, wait until that pod is gone, and keep at least three pods.
+#
+# Rolling back
+#
+# Do not delete pods that crash, because their disks may hold most of a partition's replicas. First
+# restart the pods with the old image. Undo the rollout once `stele health` lists nothing as offline:
 #
 #   kubectl set image pods -l app=stele stele=OLD
 #   kubectl rollout undo deploy/stele
 #
-# An undo alone deletes one disk at once, and hangs once a majority crash-loops. The first command
-# still helps then; see "Rolling back" in docs/fleet.md.
+# An undo without the first command deletes one disk immediately, and hangs if most pods crash-loop.
+# You can still run the first command then. See "Rolling back" in docs/fleet.md.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -59,7 +75,7 @@ kind: Service
 metadata:
   name: stele-api
 spec:
-  publishNotReadyAddresses: true # without a quorum no pod is ready, and operators need one most
+  publishNotReadyAddresses: true # operators must reach the pods during an outage, when none is ready
   selector: {app: stele}
   ports:
     - {name: http, port: 8100}
@@ -78,7 +94,7 @@ kind: PodDisruptionBudget
 metadata:
   name: stele
 spec:
-  maxUnavailable: 1 # a drain evicts the next pod only once the last one's replacement is in sync
+  maxUnavailable: 1 # a drain evicts the next pod only after the previous pod's replacement is in sync
   selector:
     matchLabels: {app: stele}
 ---
@@ -89,23 +105,23 @@ metadata:
 spec:
   replicas: 3
   strategy:
-    # One new pod at a time, and no old one goes before it is in sync.
+    # Add one new pod at a time, and delete an old pod only after the new pod is in sync.
     rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
   minReadySeconds: 60 # time for a bad release to crash before it replaces a pod
-  progressDeadlineSeconds: 7200 # longer than copying one volume, because tools roll back on it
+  progressDeadlineSeconds: 7200 # must cover copying one volume, because deploy tools roll back after it
   selector:
     matchLabels: {app: stele}
   template:
     metadata:
       labels: {app: stele}
     spec:
-      # A deleted pod hands over its replicas for at most -stop-wait, which suits a full volume.
-      # This period is a minute longer.
+      # A deleted pod hands over its replicas for at most -stop-wait, which is enough for a full volume.
+      # Keep this period a minute longer.
       terminationGracePeriodSeconds: 3660
-      enableServiceLinks: false # a service reads its flags from variables that start with STELE_
+      enableServiceLinks: false # topic/service takes variables that start with STELE_ for flags
       securityContext: {runAsNonRoot: true, runAsUser: 1000, fsGroup: 1000, fsGroupChangePolicy: OnRootMismatch}
       affinity:
-        podAntiAffinity: # a terminating pod keeps its machine too
+        podAntiAffinity: # a terminating pod still occupies its machine
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
@@ -126,11 +142,11 @@ spec:
             - name: NAMESPACE
               valueFrom:
                 fieldRef: {fieldPath: metadata.namespace}
-            - name: DOMAIN # of the Kubernetes cluster
+            - name: DOMAIN # the DNS domain of the Kubernetes cluster
               value: cluster.local
-            - name: GOMEMLIMIT # a little below the limit
+            - name: GOMEMLIMIT # a little below the memory limit
               value: 1800MiB
-          # The file /data/hold keeps the node stopped and its pod alive, for a forced recovery.
+          # While /data/hold exists, the pod runs without starting its node. A forced recovery needs that.
           command:
             - sh
             - -c
@@ -139,7 +155,7 @@ spec:
               case $IP in *:*) IP="[$IP]" ;; esac
               api=stele-api.$NAMESPACE
               app=stele-http.$NAMESPACE
-              exec cluster node -join "stele.$NAMESPACE.svc.$DOMAIN:7100" -name "$POD" -listen "$IP:7100" -dir /data/stele \
+              exec stele node -join "stele.$NAMESPACE.svc.$DOMAIN:7100" -name "$POD" -listen "$IP:7100" -dir /data/stele \
                 -disposable -stop-delay 5s -stop-wait 1h -memory-percent 50 -archive /archive -restore-archive auto \
                 -http :8100 -http-hosts "$api,$api.svc,$api.svc.$DOMAIN,$app,$app.svc,$app.svc.$DOMAIN" \
                 -keyring-file /etc/stele/keyring -api-token-file /etc/stele/token -rules-file /etc/stele/rules \
@@ -147,8 +163,8 @@ spec:
           ports:
             - {name: peers, containerPort: 7100}
             - {name: http, containerPort: 8100}
-          # This probe paces rollouts and drains, and must never give up. Its delay lets the pod that was
-          # deleted last get its signal first. If you add a preStop hook, add its time to the delay.
+          # Rollouts and drains wait for this probe, so it must never give up. The initial delay lets the
+          # previously deleted pod receive SIGTERM first. If you add a preStop hook, add its time to the delay.
           startupProbe:
             httpGet: {path: /in-sync, port: http}
             initialDelaySeconds: 10
@@ -157,13 +173,13 @@ spec:
           readinessProbe:
             httpGet: {path: /ready, port: http}
             periodSeconds: 2
-          # There is no liveness probe: the process exits when its node has failed.
+          # There is no liveness probe, because the process exits by itself if its node fails.
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: archive, mountPath: /archive}
             - {name: credentials, mountPath: /etc/stele, readOnly: true}
       volumes:
-        # Not an emptyDir: the kubelet evicts a pod that fills one, and all replicas fill together.
+        # Do not use an emptyDir. The kubelet evicts a pod whose emptyDir is full, and all pods fill up together.
         - name: data
           ephemeral:
             volumeClaimTemplate:

@@ -1,33 +1,47 @@
-# Runs this example on Kubernetes. Build an image from the Dockerfile beside this file.
-# Put its name below, with a tag that never changes or a digest. The certificate needs
-# every name in -http-hosts, so set your namespace and DOMAIN in the first line:
+# Runs a three-node Stele cluster on Kubernetes, as a StatefulSet. docs/operations.md explains the settings.
+#
+# Installing
+#
+# Build an image from the Dockerfile beside this file, and put its name in `image` below. Use a
+# digest, or a tag that never changes. Then run these commands, with your namespace and your
+# Kubernetes cluster's domain in the first line. The certificate must contain every name in -http-hosts.
 #
 #   ns=default domain=cluster.local
 #   names() { echo "$1,$1.$ns,$1.$ns.svc,$1.$ns.svc.$domain"; }
 #   stele cert init -shared -members $(seq -s, -f stele-%g 0 19) -hosts "$(names stele-api),$(names stele-http)"
 #   kubectl create secret generic stele --from-file=certs/members/shared
 #   kubectl apply -f archive.yaml -f kubernetes.yaml
-#   kubectl exec stele-0 -- cluster archive init -store /archive -cluster example
+#   kubectl exec stele-0 -- stele archive init -store /archive -cluster example
 #
-# The last step is for the first day only: until then, no pod gets ready. From then on the
-# cluster is archived to the claim in archive.yaml, and restores itself if it loses all of
-# its own volumes.
+# Run the last command only when you first create the cluster. No pod becomes ready before you do.
+# "example" is the default cluster name of `stele node`. From then on, the cluster backs itself up
+# to the volume in archive.yaml, and restores itself from there if it loses all of its data volumes.
 #
-# For a program built on package topic/service, replace `cluster node` with its name and
-# `-serve :8080`, add that port to stele-http, and run `stele archive init` with its cluster.
+# To run your own program built on package topic/service, replace `stele node` below with the
+# program's name and `-serve :8080`. Add that port to the Service stele-http, and give
+# `stele archive init` your program's cluster name.
 #
-# Workers connect to stele:7100. Give them a directory from `stele cert add -clients
-# USER`, never the Secret stele, and list what they may do in the rules below; see
-# docs/security.md. Changes to the certificates and rules need no restart. A cluster that
-# runs without TLS cannot turn it on by a rollout: delete all of its pods at once.
+# Connecting
 #
-# Applications use the Service stele-http, which leads only to ready pods. Operators use
-# stele-api, which also leads to those that start or stop, over HTTPS with `-cert-dir
-# certs/operator`. Before scaling down, decommission the pod with the highest
-# ordinal; afterwards, delete its volume claim.
+#   - Applications send HTTP requests to the Service stele-http, which routes only to ready pods.
+#   - Operators use the Service stele-api, which also routes to pods that are starting or stopping.
+#     It serves HTTPS, so pass `-cert-dir certs/operator` to the stele command.
+#   - Go clients, such as workers, connect to stele:7100. Create a certificate directory for each
+#     user with `stele cert add -clients USER`, and list the user's permissions in the rules below.
+#     Never give a client the Secret stele. See docs/security.md.
 #
-# Rolling back: an undo alone hangs once a majority crash-loops, because no pod gets ready.
-# So also delete the pods that crash. They keep their volumes, and start with the old image:
+# Nodes pick up changed certificates and rules without a restart. A rollout cannot turn TLS on for
+# a cluster that runs without it. To turn TLS on, delete all of the pods at once.
+#
+# Scaling down
+#
+# Decommission the pod with the highest ordinal, then lower `replicas`, and then delete that pod's
+# volume claim.
+#
+# Rolling back
+#
+# Undo the rollout, and then delete the pods that crash. They keep their volumes and restart with
+# the old image. The undo alone hangs if most pods crash-loop, because no pod can become ready.
 #
 #   kubectl rollout undo statefulset/stele
 #   kubectl delete pod POD...
@@ -57,7 +71,7 @@ kind: Service
 metadata:
   name: stele-api
 spec:
-  publishNotReadyAddresses: true # without a quorum no pod is ready, and operators need one most
+  publishNotReadyAddresses: true # operators must reach the pods during an outage, when none is ready
   selector: {app: stele}
   ports:
     - {name: http, port: 8100}
@@ -87,7 +101,7 @@ metadata:
 spec:
   serviceName: stele
   replicas: 3
-  podManagementPolicy: Parallel # the first three pods bootstrap together
+  podManagementPolicy: Parallel # the first three pods must all run to create the cluster
   minReadySeconds: 60 # time for a bad release to crash before it reaches the next pod
   selector:
     matchLabels: {app: stele}
@@ -95,8 +109,8 @@ spec:
     metadata:
       labels: {app: stele}
     spec:
-      # A rollout deletes a pod even if another is down. The node then goes on serving until its
-      # stop costs no majority, for at most -stop-wait. This period is a minute longer.
+      # A rollout deletes a pod even if another pod is down. The deleted pod then keeps serving until
+      # the others have a majority without it, for at most -stop-wait. Keep this period a minute longer.
       # -stop-delay covers the time in which stele-http still sends requests to a deleted pod.
       terminationGracePeriodSeconds: 86460
       securityContext: {runAsNonRoot: true, runAsUser: 1000, fsGroup: 1000, fsGroupChangePolicy: OnRootMismatch}
@@ -119,9 +133,9 @@ spec:
             - name: NAMESPACE
               valueFrom:
                 fieldRef: {fieldPath: metadata.namespace}
-            - name: DOMAIN # of the Kubernetes cluster
+            - name: DOMAIN # the DNS domain of the Kubernetes cluster
               value: cluster.local
-            - name: GOMEMLIMIT # a little below the limit
+            - name: GOMEMLIMIT # a little below the memory limit
               value: 1800MiB
           command:
             - sh
@@ -134,15 +148,15 @@ spec:
               esac
               api=stele-api.$NAMESPACE
               app=stele-http.$NAMESPACE
-              exec cluster node "$@" -name "$POD" -advertise "$POD.$at" -listen :7100 -dir /data/stele \
+              exec stele node "$@" -name "$POD" -advertise "$POD.$at" -listen :7100 -dir /data/stele \
                 -stop-delay 5s -stop-wait 24h -memory-percent 50 -archive /archive -restore-archive auto \
                 -http :8100 -http-hosts "$api,$api.svc,$api.svc.$DOMAIN,$app,$app.svc,$app.svc.$DOMAIN" \
                 -cert-dir /etc/stele -rules-file /etc/stele/rules -audit -delete-grace 72h
           ports:
             - {name: peers, containerPort: 7100}
             - {name: http, containerPort: 8100}
-          # A pod is not ready until its startup probe has passed, so a rollout or a drain
-          # waits here. A copy takes as long as it takes: the probe must never give up.
+          # A pod is not ready until its startup probe has passed, so rollouts and drains wait for
+          # this probe. It must never give up, because copying the pod's data can take a long time.
           startupProbe:
             httpGet: {path: /in-sync, port: http, scheme: HTTPS}
             periodSeconds: 2
@@ -150,7 +164,7 @@ spec:
           readinessProbe:
             httpGet: {path: /ready, port: http, scheme: HTTPS}
             periodSeconds: 2
-          # There is no liveness probe: the process exits when its node has failed.
+          # There is no liveness probe, because the process exits by itself if its node fails.
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: archive, mountPath: /archive}

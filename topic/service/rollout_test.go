@@ -35,7 +35,7 @@ func TestManifestSuitsAService(t *testing.T) {
 	require.NoError(t, err)
 	script, secrets := find(`(?s)- \|\n(.*?)\n +ports:`), filepath.Join(certs, "members", "shared")
 	require.NoError(t, os.WriteFile(filepath.Join(secrets, "rules"), []byte(find(`(?s)rules: \|\n(.*?)\n---`)), 0o600))
-	sh := exec.Command("sh", "-c", strings.NewReplacer("exec cluster node", "echo -serve :8080", "/etc/stele", secrets).Replace(script))
+	sh := exec.Command("sh", "-c", strings.NewReplacer("exec stele node", "echo -serve :8080", "/etc/stele", secrets).Replace(script))
 	sh.Env = []string{"POD=stele-1", "NAMESPACE=shop", "DOMAIN=cluster.local"}
 	args, err := sh.Output()
 	require.NoError(t, err)

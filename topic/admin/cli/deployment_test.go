@@ -54,6 +54,12 @@ func requireAccountable(t *testing.T, n *daemon.Flags) {
 	require.Positive(t, n.Config.DeleteGrace)
 }
 
+// requireOpensReleasedVolumes requires the cluster name and the directory that released manifests have used.
+func requireOpensReleasedVolumes(t *testing.T, n *daemon.Flags, dir string) {
+	require.Equal(t, "example", n.Config.Cluster)
+	require.Equal(t, dir, n.Config.Dir)
+}
+
 var manifests = []string{"kubernetes.yaml", "deployment.yaml"}
 
 func TestDockerfileSuitsTheManifests(t *testing.T) {
@@ -63,6 +69,7 @@ func TestDockerfileSuitsTheManifests(t *testing.T) {
 		require.FileExists(t, filepath.Join("../../..", dir, "main.go"))
 		programs = append(programs, filepath.Base(dir))
 	}
+	require.Contains(t, programs, "cluster", "released manifests run it")
 
 	for _, file := range manifests {
 		require.Equal(t, fromExample(t, file, `image: (\S+)`), find(`docker build .* -t (\S+)`))
@@ -112,7 +119,7 @@ func TestDeploymentCommand(t *testing.T) {
 	script := strings.NewReplacer(
 		"#   ", "",
 		"openssl rand -base64 32", "echo 0123456789abcdef",
-		"exec cluster node", "echo",
+		"exec stele node", "echo",
 		"/etc/stele", secrets,
 		"/data/", secrets+"/",
 	).Replace(fromDeployment(t, `(?s)#   (echo .*?)kubectl`) + fromDeployment(t, `(?s)- \|\n(.*?)\n +ports:`))
@@ -123,7 +130,7 @@ func TestDeploymentCommand(t *testing.T) {
 		sh.Env = []string{"POD=stele-5d8f-x2x", "IP=" + ip, "NAMESPACE=default", "DOMAIN=cluster.local"}
 		out, err := sh.Output()
 		require.NoError(t, err)
-		n, err := parseNode(strings.Fields(string(out)), testConsole(nil, io.Discard, io.Discard))
+		n, err := parseNode(strings.Fields(string(out)), console{err: io.Discard})
 		require.NoError(t, err)
 
 		require.True(t, n.Config.Disposable)
@@ -138,6 +145,7 @@ func TestDeploymentCommand(t *testing.T) {
 		require.Nil(t, n.TLS, "the probes use HTTP")
 
 		require.True(t, n.Archive.Restore.Given())
+		requireOpensReleasedVolumes(t, n, secrets+"/stele")
 		require.Equal(t, n.Config.Cluster, fromDeployment(t, `archive init .*-cluster (\S+)`))
 	}
 }

@@ -54,7 +54,7 @@ func TestManifestCommand(t *testing.T) {
 	mustRun(t, "", append(strings.Fields(string(expanded)), "-dir", certs)...)
 	secrets := filepath.Join(certs, fromManifest(t, `--from-file=certs/(\S+)`))
 	require.NoError(t, os.WriteFile(filepath.Join(secrets, "rules"), []byte(fromManifest(t, `(?s)rules: \|\n(.*?)\n---`)), 0o600))
-	script := strings.Replace(fromManifest(t, `(?s)- \|\n(.*?)\n +ports:`), "exec cluster node", "echo", 1)
+	script := strings.Replace(fromManifest(t, `(?s)- \|\n(.*?)\n +ports:`), "exec stele node", "echo", 1)
 	for pod, joins := range map[string]bool{"stele-0": false, "stele-2": false, "stele-3": true, "stele-10": true} {
 		sh := exec.Command("sh", "-c", script)
 		sh.Env = []string{"POD=" + pod, "NAMESPACE=default", "DOMAIN=" + fromManifest(t, `name: DOMAIN.*\s+value: (\S+)`)}
@@ -64,7 +64,7 @@ func TestManifestCommand(t *testing.T) {
 		for i := range args {
 			args[i] = strings.Replace(args[i], "/etc/stele", secrets, 1)
 		}
-		n, err := parseNode(args, testConsole(nil, io.Discard, io.Discard))
+		n, err := parseNode(args, console{err: io.Discard})
 		require.NoError(t, err, pod)
 		require.Equal(t, pod, n.Config.Name)
 		requireAccountable(t, n)
@@ -79,6 +79,7 @@ func TestManifestCommand(t *testing.T) {
 		require.NoError(t, err)
 		require.Positive(t, n.StopWait)
 		require.True(t, n.Archive.Restore.Given())
+		requireOpensReleasedVolumes(t, n, "/data/stele")
 		require.Equal(t, n.Config.Cluster, fromManifest(t, `archive init .*-cluster (\S+)`))
 		require.Greater(t, grace, n.StopDelay+n.StopWait+n.StopTimeout)
 		require.Equal(t, joins, len(n.Config.Join) > 0, pod)
