@@ -7,11 +7,13 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/platform"
 	"github.com/stelelog/stele/storage"
 )
 
 // The lock applies to every path that leads to the directory.
 func TestADirectoryIsLockedUnderAllItsNames(t *testing.T) {
+	platform.NeedUnix(t, "symbolic links")
 	base := t.TempDir()
 	dir := filepath.Join(base, "a")
 	require.NoError(t, os.Mkdir(dir, 0o755))

@@ -16,6 +16,7 @@ import (
 
 	"github.com/stelelog/stele/internal/proof"
 	"github.com/stelelog/stele/internal/proof/prooftest"
+	"github.com/stelelog/stele/internal/testkit/platform"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/storage"
 )
@@ -444,6 +445,7 @@ func TestAQuarantineThatVanishesIsNotDamaged(t *testing.T) {
 //
 // Property: X1
 func TestDestroyFollowsNoLink(t *testing.T) {
+	platform.NeedUnix(t, "symbolic links")
 	root, disk := t.TempDir(), storage.DiskFS()
 	cfg := logConfig(disk)
 	cfg.Dir = filepath.Join(root, "node")
@@ -475,6 +477,7 @@ func TestDestroyFollowsNoLink(t *testing.T) {
 //
 // Property: X1
 func TestDestroyTakesALinkForALink(t *testing.T) {
+	platform.NeedUnix(t, "symbolic links")
 	for what, destroy := range map[string]func(s *storage.Store, dir string) (storage.Destroyed, error){
 		"by its life": func(s *storage.Store, _ string) (storage.Destroyed, error) {
 			return s.DestroyTopic(deadProof(testIncarnation))

@@ -24,6 +24,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/platform"
 	"github.com/stelelog/stele/transport"
 )
 
@@ -87,6 +88,7 @@ func flood(addr string) {
 // Property: J16
 func TestTCPFlood(t *testing.T) {
 	longtest.SkipSlow(t)
+	platform.NeedLinux(t, "a second loopback address")
 	ca := newAuthority(t)
 	for name, c := range map[string]struct {
 		from   string

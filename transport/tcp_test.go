@@ -18,6 +18,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/testkit/platform"
 	"github.com/stelelog/stele/transport"
 	"github.com/stelelog/stele/transport/transporttest"
 )
@@ -446,6 +447,7 @@ func TestTCPConfigRefusals(t *testing.T) {
 }
 
 func TestTCPAddressInUse(t *testing.T) {
+	platform.NeedUnix(t, "the text of system errors")
 	cfg := transport.TCPConfig{Listen: "127.0.0.1:0"}
 	a, err := transport.NewTCP(cfg)
 	require.NoError(t, err)

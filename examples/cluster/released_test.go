@@ -22,6 +22,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/platform"
 	"github.com/stelelog/stele/metastore"
 )
 
@@ -88,6 +89,7 @@ var effect = regexp.MustCompile(`(?m)^effect: .*\n(  .*\n)*`)
 // JSON objects may gain fields, and standard error an effect. In the recording, * stands for any text.
 func TestReleasedBehavior(t *testing.T) {
 	longtest.Skip(t) // real time: a process
+	platform.NeedUnix(t, "signals")
 	dir, addr, peer := t.TempDir(), freeAddr(t), freeAddr(t)
 	program, err := os.Executable()
 	require.NoError(t, err)

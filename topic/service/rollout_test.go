@@ -19,14 +19,13 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/certdir"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/platform"
 	"github.com/stelelog/stele/topic/auth"
 )
 
 // The manifest's arguments suit a service, whose drain fits into the grace period.
 func TestManifestSuitsAService(t *testing.T) {
-	if _, err := exec.LookPath("sh"); err != nil {
-		t.Skip(err)
-	}
+	platform.NeedUnix(t, "sh")
 	manifest, err := os.ReadFile("../../examples/cluster/kubernetes.yaml")
 	require.NoError(t, err)
 	find := func(pattern string) string { return string(regexp.MustCompile(pattern).FindSubmatch(manifest)[1]) }

@@ -19,6 +19,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 	"google.golang.org/protobuf/types/descriptorpb"
 
+	"github.com/stelelog/stele/internal/testkit/platform"
 	"github.com/stelelog/stele/transport/grpctransport"
 )
 
@@ -122,6 +123,7 @@ func TestHostHasGeneratedTheService(t *testing.T) {
 }
 
 func TestUnixSocket(t *testing.T) {
+	platform.NeedUnix(t, "Unix sockets")
 	t.Chdir(t.TempDir())
 	h := &host{Server: grpc.NewServer(), addr: "./grpc.sock"}
 	socket, err := net.Listen("unix", h.addr)

@@ -175,7 +175,7 @@ func TestClock(t *testing.T) {
 			return filepath.SkipDir
 		}
 		rel, _ := filepath.Rel(root, path)
-		outside := func(dir string) bool { return strings.HasPrefix(rel, dir) }
+		outside := func(dir string) bool { return strings.HasPrefix(filepath.ToSlash(rel), dir) }
 		if !strings.HasSuffix(rel, ".go") || strings.HasSuffix(rel, "_test.go") || slices.ContainsFunc(beyondTheClock, outside) {
 			return nil
 		}

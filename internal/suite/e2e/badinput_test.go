@@ -22,6 +22,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/platform"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
@@ -147,6 +148,7 @@ func localConfig(t *testing.T) stele.Config {
 }
 
 func TestAMachineThatDoesNotFit(t *testing.T) {
+	platform.NeedLinux(t, "/proc")
 	file := filepath.Join(t.TempDir(), "file")
 	require.NoError(t, os.WriteFile(file, []byte("mine"), 0o600))
 	foreign := t.TempDir()

@@ -14,10 +14,12 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/platform"
 )
 
 func TestClusterOnUnixSockets(t *testing.T) {
 	longtest.SkipSlow(t)
+	platform.NeedUnix(t, "Unix sockets")
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	// The path of t.TempDir can exceed the limit for sockets.

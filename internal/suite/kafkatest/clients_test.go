@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/platform"
 )
 
 // A client is a Kafka client with its default settings, except that a new group
@@ -163,6 +164,7 @@ func kcatProducer(t *testing.T, addrs []string, topic string) (func(context.Cont
 }
 
 func kcatConsume(t *testing.T, ctx context.Context, addrs []string, topic, group string, got func(string)) error {
+	platform.NeedUnix(t, "signals")
 	cmd := kcat(t, ctx, addrs, "-u", "-E", "-X", "auto.offset.reset=earliest", "-G", group, topic)
 	cmd.Cancel, cmd.WaitDelay = func() error { return cmd.Process.Signal(os.Interrupt) }, patience
 	out, err := cmd.StdoutPipe()

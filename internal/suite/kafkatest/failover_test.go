@@ -13,6 +13,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/platform"
 )
 
 // TestFailover kills the node that coordinates a group of two and leads a partition,
@@ -31,6 +32,7 @@ func TestFailover(t *testing.T) {
 func failover(t *testing.T, client client) {
 	if client.name == "kcat" {
 		longtest.Program(t, "kcat")
+		platform.NeedUnix(t, "signals")
 	}
 	const topic, group, step = "orders", "billing", 30
 	c := start(t, 3)

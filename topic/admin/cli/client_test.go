@@ -19,6 +19,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/cmdline"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/platform"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 )
 
@@ -133,6 +134,7 @@ func TestConsumeGoesOn(t *testing.T) {
 // what a node answered is told rather than that another one is not there.
 func TestConsumeGoesOnWithTheOthers(t *testing.T) {
 	longtest.SkipSlow(t)
+	platform.NeedUnix(t, "the text of system errors")
 	t.Parallel()
 	node, _ := fake(t, func(w http.ResponseWriter, r *http.Request) {
 		switch q := r.URL.Query(); {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/stelelog/stele/internal/cmdline"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/platform"
 	"github.com/stelelog/stele/topic/kv"
 )
 
@@ -93,6 +94,7 @@ func TestVersion(t *testing.T) {
 
 func TestCompletion(t *testing.T) {
 	longtest.SkipSlow(t)
+	platform.NeedUnix(t, "its shells")
 	// Each prints what the shell offers for the last of the words in LINE.
 	for shell, ask := range map[string]string{
 		"bash": `source "$SCRIPT"; COMP_WORDS=($LINE); [[ $LINE != *" " ]] || COMP_WORDS+=(""); COMP_CWORD=$((${#COMP_WORDS[@]}-1)); _cluster_complete; echo "${COMPREPLY[@]}"`,

@@ -17,6 +17,7 @@ import (
 	"github.com/stelelog/stele/internal/certdir"
 	"github.com/stelelog/stele/internal/cmdline"
 	"github.com/stelelog/stele/internal/daemon"
+	"github.com/stelelog/stele/internal/testkit/platform"
 )
 
 // requireCertified requires the certificate in a member's directory to have all of some names.
@@ -111,9 +112,7 @@ func deploymentSeconds(t *testing.T, field string) time.Duration {
 }
 
 func TestDeploymentCommand(t *testing.T) {
-	if _, err := exec.LookPath("sh"); err != nil {
-		t.Skip(err)
-	}
+	platform.NeedUnix(t, "sh")
 	secrets := t.TempDir()
 	require.NoError(t, os.WriteFile(filepath.Join(secrets, "rules"), []byte(fromDeployment(t, `(?s)rules: \|\n(.*?)\n---`)), 0o600))
 	script := strings.NewReplacer(

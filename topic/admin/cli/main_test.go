@@ -15,6 +15,7 @@ import (
 
 	"github.com/stelelog/stele/internal/daemon"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/platform"
 )
 
 // asProgram makes the test binary be the program: the tests start it as node
@@ -50,6 +51,7 @@ func mustRun(t *testing.T, in string, args ...string) string {
 
 func TestUsage(t *testing.T) {
 	longtest.SkipSlow(t)
+	platform.NeedUnix(t, "the text of system errors")
 	for _, c := range []struct {
 		args string
 		code int

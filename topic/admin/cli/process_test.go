@@ -24,6 +24,7 @@ import (
 
 	"github.com/stelelog/stele/internal/cmdline"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/platform"
 	"github.com/stelelog/stele/topic/admin/internal/client"
 	"github.com/stelelog/stele/topic/admin/internal/inspect"
 )
@@ -91,6 +92,7 @@ func freeAddrs(t *testing.T, n int) (addrs []string) {
 
 func (p *process) start() {
 	p.t.Helper()
+	platform.NeedUnix(p.t, "signals")
 	program, err := os.Executable()
 	require.NoError(p.t, err)
 	p.log, err = os.OpenFile(p.dir+".log", os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)

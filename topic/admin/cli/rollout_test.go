@@ -25,6 +25,7 @@ import (
 
 	"github.com/stelelog/stele/internal/cmdline"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/platform"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 )
 
@@ -43,9 +44,7 @@ func fromExample(t *testing.T, file, pattern string) string {
 }
 
 func TestManifestCommand(t *testing.T) {
-	if _, err := exec.LookPath("sh"); err != nil {
-		t.Skip(err)
-	}
+	platform.NeedUnix(t, "sh")
 	certs := t.TempDir()
 	create := strings.Replace(fromManifest(t, `stele (cert init .*)`), "$(seq -s, -f stele-%g 0 19)", "stele-0,stele-2,stele-3,stele-10", 1)
 	variables := strings.ReplaceAll(fromManifest(t, `(?s)#   (ns=.*?)stele cert init`), "#   ", "")
