@@ -5,29 +5,59 @@ import (
 	"errors"
 	"fmt"
 	"log"
+	"os"
 	"time"
 
 	"github.com/stelelog/stele"
 )
 
-// A record that keeps failing is retried in place and then set aside, and the group moves on. A second
-// group processes such records again.
+// When a record keeps failing, the consumer copies it to a dead-letter topic and continues with the
+// next record. A second group can process the dead letters later.
 func ExampleConsumerConfig_deadLetter() {
 	ctx := context.Background()
-	node, cleanup := openOrders(ctx, "garbled", "paid")
-	defer cleanup()
+	dir, err := os.MkdirTemp("", "stele")
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer os.RemoveAll(dir)
+
+	node, err := stele.Open(ctx, stele.Config{Dir: dir})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer node.Close(ctx)
+
+	_, err = node.EnsureTopic(ctx, "orders", stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}})
+	if err != nil {
+		log.Fatal(err)
+	}
+
+	producer, err := node.NewProducer(stele.ProducerConfig{})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer producer.Close(ctx)
+	for _, value := range []string{"garbled", "paid"} {
+		if _, err := producer.Produce(ctx, "orders", stele.Record{Value: []byte(value)}); err != nil {
+			log.Fatal(err)
+		}
+	}
 
 	if _, err := node.EnsureTopic(ctx, "billing-failed", stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}}); err != nil {
 		log.Fatal(err)
 	}
 	consumer, err := node.NewConsumer(ctx, stele.ConsumerConfig{
-		Group: "billing", Topics: []string{"orders"},
-		RetryDelay: time.Millisecond, MaxAttempts: 2, DeadLetter: "billing-failed", // in production, retry for an hour
+		Group:       "billing",
+		Topics:      []string{"orders"},
+		RetryDelay:  time.Millisecond,
+		MaxAttempts: 2, // in production, retry for an hour
+		DeadLetter:  "billing-failed",
 	})
 	if err != nil {
 		log.Fatal(err)
 	}
 	defer consumer.Close(ctx)
+
 	running, stop := context.WithCancel(ctx)
 	defer stop()
 	err = consumer.Run(running, func(_ context.Context, record stele.ConsumerRecord) error {
@@ -71,18 +101,44 @@ func processAgain(ctx context.Context, node *stele.Node, handle func(context.Con
 	return letters.Run(ctx, handle)
 }
 
-// Move a group while its consumer runs. Here that also ends a pause, because the consumer loses
-// the partition and gets it back.
+// Change a group's offset while its consumer runs. The consumer loses the partition and gets it
+// back, so with ResumeOnRevoke the seek also resumes a paused partition.
 func ExampleNode_SeekGroup() {
 	ctx := context.Background()
-	node, cleanup := openOrders(ctx, "placed", "paid", "shipped")
-	defer cleanup()
+	dir, err := os.MkdirTemp("", "stele")
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer os.RemoveAll(dir)
+
+	node, err := stele.Open(ctx, stele.Config{Dir: dir})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer node.Close(ctx)
+
+	_, err = node.EnsureTopic(ctx, "orders", stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}})
+	if err != nil {
+		log.Fatal(err)
+	}
+
+	producer, err := node.NewProducer(stele.ProducerConfig{})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer producer.Close(ctx)
+	for _, value := range []string{"placed", "paid", "shipped"} {
+		if _, err := producer.Produce(ctx, "orders", stele.Record{Value: []byte(value)}); err != nil {
+			log.Fatal(err)
+		}
+	}
 
 	consumer, err := node.NewConsumer(ctx, stele.ConsumerConfig{Group: "billing", Topics: []string{"orders"}, ResumeOnRevoke: true})
 	if err != nil {
 		log.Fatal(err)
 	}
 	defer consumer.Close(ctx)
+
 	poll := func() {
 		records, err := consumer.Poll(ctx)
 		if err != nil {
@@ -91,6 +147,7 @@ func ExampleNode_SeekGroup() {
 		fmt.Printf("from %s\n", records[0].Value)
 	}
 	poll()
+
 	if err := consumer.Pause(stele.TopicPartition{Topic: "orders"}); err != nil {
 		log.Fatal(err)
 	}

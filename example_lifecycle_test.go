@@ -19,7 +19,8 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// A node with an empty directory joins through any member, and serves as a learner.
+// Start a cluster of three nodes, and add a fourth. A node with an empty directory can join through
+// any member.
 func ExampleOpen_join() {
 	ctx := context.Background()
 	cluster := startCluster(ctx, "a", "b", "c")
@@ -46,7 +47,8 @@ func ExampleOpen_join() {
 	fmt.Println(len(node.Members()), "members") // 4 members
 }
 
-// A learner asks for a vote by itself. WaitInSync returns once it has one.
+// A new member starts as a learner, which has no vote, and is promoted to voter automatically.
+// This program takes about 15 seconds, because a new cluster promotes no learner for 12 seconds.
 func ExampleNode_WaitInSync_promotion() {
 	ctx := context.Background()
 	cluster := startCluster(ctx, "a", "b", "c")
@@ -62,7 +64,8 @@ func ExampleNode_WaitInSync_promotion() {
 	}
 }
 
-// A node restarts with the metadata that it had. Act on Topics or Members only once it has caught up.
+// After a restart, a node's copy of the metadata may be out of date. Wait until the node has caught
+// up before you act on Topics or Members.
 func ExampleNode_AppliedCaughtUp() {
 	ctx := context.Background()
 	cluster := startCluster(ctx, "a", "b", "c")
@@ -79,7 +82,8 @@ func ExampleNode_AppliedCaughtUp() {
 	fmt.Println(node.AppliedCaughtUp(), node.Topics()[0].Name) // true orders
 }
 
-// Any node can decommission any other. Its replicas move away before it is removed.
+// Remove a member from the cluster. The member's replicas move to other nodes first. Any node can
+// make the call.
 func ExampleNode_Decommission() {
 	ctx := context.Background()
 	cluster := startCluster(ctx, "a", "b", "c", "d")
@@ -96,17 +100,27 @@ func ExampleNode_Decommission() {
 // With QuarantineGrace, a deleted topic's records can still be read on the nodes that had them.
 func ExampleNode_Quarantine() {
 	ctx := context.Background()
+	dir, err := os.MkdirTemp("", "stele")
+	check(err)
+	defer os.RemoveAll(dir)
+
 	quarantined := make(chan stele.Quarantined, 1)
-	node, cleanup := openWithTopic(ctx, stele.Config{
+	node, err := stele.Open(ctx, stele.Config{
+		Dir:             dir,
 		QuarantineGrace: time.Hour,
 		Events:          stele.Events{Quarantined: func(q stele.Quarantined) { quarantined <- q }},
-	}, "orders")
-	defer cleanup()
+	})
+	check(err)
+	defer node.Close(ctx)
+
+	_, err = node.EnsureTopic(ctx, "orders", stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}})
+	check(err)
 
 	producer, err := node.NewProducer(stele.ProducerConfig{})
 	check(err)
 	_, err = producer.Produce(ctx, "orders", stele.Record{Value: []byte("order 1")})
 	check(err)
+
 	check(node.DeleteTopic(ctx, "orders"))
 	<-quarantined
 
@@ -187,6 +201,7 @@ type exampleCluster struct {
 	nodes   map[string]*stele.Node
 }
 
+// startCluster creates a cluster with the given initial members, and waits until all are in sync.
 func startCluster(ctx context.Context, names ...string) *exampleCluster {
 	dir, err := os.MkdirTemp("", "stele")
 	check(err)
@@ -208,6 +223,7 @@ func startCluster(ctx context.Context, names ...string) *exampleCluster {
 	return c
 }
 
+// open starts a node on the cluster's network.
 func (c *exampleCluster) open(ctx context.Context, cfg stele.Config) *stele.Node {
 	cfg.Cluster = "shop"
 	cfg.LogHandler = slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError})
@@ -220,6 +236,7 @@ func (c *exampleCluster) open(ctx context.Context, cfg stele.Config) *stele.Node
 	return node
 }
 
+// stop discards the cluster. A service calls Node.Shutdown instead.
 func (c *exampleCluster) stop() {
 	for _, node := range c.nodes {
 		node.Abort()

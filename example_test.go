@@ -27,7 +27,9 @@ func Example() {
 		log.Fatal(err)
 	}
 	defer node.Close(ctx)
-	_, err = node.CreateTopic(ctx, "greetings", stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}})
+
+	// EnsureTopic creates the topic if it is missing, so a program can call it at every start.
+	_, err = node.EnsureTopic(ctx, "greetings", stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -63,10 +65,19 @@ func Example() {
 // Records with the same key go to the same partition, in order.
 func ExampleProducer() {
 	ctx := context.Background()
-	node, cleanup := openOrders(ctx)
-	defer cleanup()
+	dir, err := os.MkdirTemp("", "stele")
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer os.RemoveAll(dir)
 
-	_, err := node.CreateTopic(ctx, "payments", stele.TopicConfig{Partitions: 3, Retention: stele.Retention{Age: 24 * time.Hour}})
+	node, err := stele.Open(ctx, stele.Config{Dir: dir})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer node.Close(ctx)
+
+	_, err = node.EnsureTopic(ctx, "payments", stele.TopicConfig{Partitions: 3, Retention: stele.Retention{Age: 24 * time.Hour}})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -120,8 +131,33 @@ func ExampleProducer_async() {
 // Resume reading from a saved offset.
 func ExampleReader() {
 	ctx := context.Background()
-	node, cleanup := openOrders(ctx, "placed", "paid", "shipped")
-	defer cleanup()
+	dir, err := os.MkdirTemp("", "stele")
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer os.RemoveAll(dir)
+
+	node, err := stele.Open(ctx, stele.Config{Dir: dir})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer node.Close(ctx)
+
+	_, err = node.EnsureTopic(ctx, "orders", stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}})
+	if err != nil {
+		log.Fatal(err)
+	}
+
+	producer, err := node.NewProducer(stele.ProducerConfig{})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer producer.Close(ctx)
+	for _, value := range []string{"placed", "paid", "shipped"} {
+		if _, err := producer.Produce(ctx, "orders", stele.Record{Value: []byte(value)}); err != nil {
+			log.Fatal(err)
+		}
+	}
 
 	saved := stele.Offset(1)
 	reader, err := node.NewReader(ctx, stele.TopicPartition{Topic: "orders"}, stele.FromOffset(saved))
@@ -259,14 +295,41 @@ func ExampleNode_ReadyHandler() {
 // Process records in a consumer group, which stores its offsets in the cluster.
 func ExampleNode_NewConsumer() {
 	ctx := context.Background()
-	node, cleanup := openOrders(ctx, "placed", "paid", "shipped")
-	defer cleanup()
+	dir, err := os.MkdirTemp("", "stele")
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer os.RemoveAll(dir)
+
+	node, err := stele.Open(ctx, stele.Config{Dir: dir})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer node.Close(ctx)
+
+	_, err = node.EnsureTopic(ctx, "orders", stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}})
+	if err != nil {
+		log.Fatal(err)
+	}
+
+	producer, err := node.NewProducer(stele.ProducerConfig{})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer producer.Close(ctx)
+	for _, value := range []string{"placed", "paid", "shipped"} {
+		if _, err := producer.Produce(ctx, "orders", stele.Record{Value: []byte(value)}); err != nil {
+			log.Fatal(err)
+		}
+	}
 
 	consumer, err := node.NewConsumer(ctx, stele.ConsumerConfig{Group: "billing", Topics: []string{"orders"}})
 	if err != nil {
 		log.Fatal(err)
 	}
 	defer consumer.Close(ctx)
+
+	// Run works until its context ends. This example stops with one record left.
 	running, stop := context.WithCancel(ctx)
 	defer stop()
 	err = consumer.Run(running, func(_ context.Context, record stele.ConsumerRecord) error {
@@ -279,6 +342,7 @@ func ExampleNode_NewConsumer() {
 	if !errors.Is(err, context.Canceled) {
 		log.Fatal(err)
 	}
+
 	info, err := node.DescribeGroup(ctx, "billing")
 	if err != nil {
 		log.Fatal(err)
@@ -320,17 +384,46 @@ func ExampleNode_NewTopicReader() {
 	// run 1: shipped
 }
 
-func ExampleNode_CreateQueue() {
-	node, cleanup := openOrders(context.Background(), "tea", "coffee")
-	defer cleanup()
-	ctx, stop := context.WithCancel(context.Background())
-	defer stop()
-
-	q, err := node.CreateQueue(ctx, "orders", "shipping", stele.QueueConfig{})
+// Process the records of a topic as jobs. Any number of workers, on any nodes, can call Run.
+func ExampleNode_EnsureQueue() {
+	ctx := context.Background()
+	dir, err := os.MkdirTemp("", "stele")
 	if err != nil {
 		log.Fatal(err)
 	}
-	err = q.Run(ctx, func(_ context.Context, m stele.QueueMessage) error {
+	defer os.RemoveAll(dir)
+
+	node, err := stele.Open(ctx, stele.Config{Dir: dir})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer node.Close(ctx)
+
+	_, err = node.EnsureTopic(ctx, "orders", stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}})
+	if err != nil {
+		log.Fatal(err)
+	}
+
+	producer, err := node.NewProducer(stele.ProducerConfig{})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer producer.Close(ctx)
+	for _, value := range []string{"tea", "coffee"} {
+		if _, err := producer.Produce(ctx, "orders", stele.Record{Value: []byte(value)}); err != nil {
+			log.Fatal(err)
+		}
+	}
+
+	q, err := node.EnsureQueue(ctx, "orders", "shipping", stele.QueueConfig{})
+	if err != nil {
+		log.Fatal(err)
+	}
+
+	// Run works until its context ends. This example stops after the second job.
+	running, stop := context.WithCancel(ctx)
+	defer stop()
+	err = q.Run(running, func(_ context.Context, m stele.QueueMessage) error {
 		fmt.Printf("ship %s\n", m.Value)
 		if m.Offset == 1 {
 			stop()
@@ -451,54 +544,6 @@ func ExampleNode_DeleteRecords() {
 	// Output: 2
 }
 
-// openOrders opens a temporary node whose topic "orders" has one partition with the
-// given values.
-func openOrders(ctx context.Context, values ...string) (node *stele.Node, cleanup func()) {
-	dir, err := os.MkdirTemp("", "stele")
-	if err != nil {
-		log.Fatal(err)
-	}
-	node, err = stele.Open(ctx, stele.Config{Dir: dir, Tick: 5 * time.Millisecond, JournalBytes: 1 << 20, DiskReserve: 1 << 20})
-	if err != nil {
-		log.Fatal(err)
-	}
-	_, err = node.CreateTopic(ctx, "orders", stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}})
-	if err != nil {
-		log.Fatal(err)
-	}
-	producer, err := node.NewProducer(stele.ProducerConfig{})
-	if err != nil {
-		log.Fatal(err)
-	}
-	defer producer.Close(ctx)
-	for _, value := range values {
-		_, err := producer.Produce(ctx, "orders", stele.Record{Value: []byte(value)})
-		if err != nil {
-			log.Fatal(err)
-		}
-	}
-	return node, func() {
-		if err := errors.Join(node.Close(ctx), os.RemoveAll(dir)); err != nil {
-			log.Fatal(err)
-		}
-	}
-}
-
-// openWithTopic opens a single node in a temporary directory and creates a topic.
-func openWithTopic(ctx context.Context, cfg stele.Config, name string) (node *stele.Node, cleanup func()) {
-	var err error
-	if cfg.Dir, err = os.MkdirTemp("", "stele"); err != nil {
-		log.Fatal(err)
-	}
-	if node, err = stele.Open(ctx, cfg); err != nil {
-		log.Fatal(err)
-	}
-	if _, err = node.CreateTopic(ctx, name, stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}}); err != nil {
-		log.Fatal(err)
-	}
-	return node, func() { node.Close(ctx); os.RemoveAll(cfg.Dir) }
-}
-
 // Write without waiting for any disk, then wait once for all records.
 func ExampleAcks() {
 	ctx := context.Background()
@@ -547,4 +592,43 @@ func ExampleValidationError() {
 		fmt.Printf("record %d: %v\n", invalid.Record, invalid.Err)
 	}
 	// Output: record 1: an order needs a customer
+}
+
+// openOrders opens a temporary node whose topic "orders" has one partition with the
+// given values.
+func openOrders(ctx context.Context, values ...string) (node *stele.Node, cleanup func()) {
+	node, cleanup = openWithTopic(ctx, stele.Config{}, "orders")
+
+	producer, err := node.NewProducer(stele.ProducerConfig{})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer producer.Close(ctx)
+	for _, value := range values {
+		_, err := producer.Produce(ctx, "orders", stele.Record{Value: []byte(value)})
+		if err != nil {
+			log.Fatal(err)
+		}
+	}
+	return node, cleanup
+}
+
+// openWithTopic opens a single node in a temporary directory and creates a topic.
+func openWithTopic(ctx context.Context, cfg stele.Config, name string) (node *stele.Node, cleanup func()) {
+	var err error
+	if cfg.Dir, err = os.MkdirTemp("", "stele"); err != nil {
+		log.Fatal(err)
+	}
+	if node, err = stele.Open(ctx, cfg); err != nil {
+		log.Fatal(err)
+	}
+	if _, err = node.CreateTopic(ctx, name, stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}}); err != nil {
+		log.Fatal(err)
+	}
+
+	return node, func() {
+		if err := errors.Join(node.Close(ctx), os.RemoveAll(cfg.Dir)); err != nil {
+			log.Fatal(err)
+		}
+	}
 }
