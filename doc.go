@@ -1,37 +1,49 @@
-// Package stele embeds a replicated topic log in a Go program. Topics are split
-// into partitions, each partition is replicated with raft, and a record is synced
-// on a majority of replicas before it is acknowledged. Consumer groups, work queues,
-// transactions, a key-value store, leases, state machines and schedules build on it.
-// It is built on etcd's raft and on Pebble.
+// Package stele embeds a replicated topic log in a Go program. A topic is split into partitions,
+// and each partition is replicated with raft. By default, a write is acknowledged only after a
+// majority of the replicas have synced it to disk.
+//
+// The host, which is the program that embeds Stele, usually needs only a few names:
+//
+//   - [Open] takes a [Config] and starts a [Node]. [Node.Shutdown] stops the node.
+//   - [Node.EnsureTopic] creates a topic if the topic does not exist yet.
+//   - [Node.NewProducer] returns a [Producer], which writes [Record] values.
+//   - [Node.NewReader], [Node.NewConsumer] and [Node.EnsureQueue] are three ways to read records.
+//   - [OutcomeOf] tells you whether a failed call is safe to retry.
+//
+// The rest of this package offers further features, operates the cluster, and connects Stele's
+// packages to each other. Every example is a complete program that you can paste and run.
 //
 // # Starting
 //
-// [Open] starts a member of a cluster, which keeps replicas in a directory. With only
-// Config.Dir set, it is a cluster of one. [Node.WaitReady] waits until it can serve.
-// [Connect] starts a client, which needs no disk. Both return a [Node].
+// [Open] starts a member of a cluster. A member stores replicas in a data directory. If you set
+// only Config.Dir, you get a cluster with a single node. [Node.WaitReady] waits until the node can
+// serve requests.
+//
+// [Connect] starts a client, which uses a cluster over the network and needs no disk. Both Open and
+// Connect return a [Node].
 //
 // # Topics
 //
-// On any node of a cluster:
+// You can make these calls on any node of a cluster:
 //
-//   - [Node.EnsureTopic] declares a topic, and creates it if it is missing. Call it
-//     on every node at every start. [Node.CreateTopic], which fails if the topic
-//     exists, [Node.UpdateTopic] and [Node.DeleteTopic] are for one-time changes.
-//   - [Node.NewProducer] returns a [Producer]. Share it among goroutines, so that
+//   - [Node.EnsureTopic] declares a topic and its settings. Call it on every node at every start.
+//     For one-time changes, use [Node.CreateTopic], [Node.UpdateTopic] and [Node.DeleteTopic].
+//     CreateTopic fails if the topic exists.
+//   - [Node.NewProducer] returns a [Producer]. Share one producer among your goroutines, so that
 //     their records are batched together.
-//   - [Node.NewConsumer] joins a consumer group, which shares partitions, keeps their
-//     order and stores offsets.
-//   - [Node.EnsureQueue] declares a work queue, which hands each record of a topic
-//     as a job to one of any number of workers, with retries and dead letters.
-//   - [Node.NewReader] returns a [Reader] of one partition, for one goroutine.
-//     [Node.NewTopicReader] reads whole topics. The caller stores their positions.
-//   - [Node.NewTransactor] writes to several partitions atomically, and
-//     [Node.Transform] processes a topic exactly once.
-//   - [Node.Attach] copies a topic to another, optionally after a delay.
-//   - [Node.Accept] stores records on a member's disk for later delivery, without a
-//     quorum.
-//   - [Node.Members], [Node.Status] and [Node.Decommission] inspect and change the
-//     cluster. New members join through Config.Join.
+//   - [Node.NewConsumer] joins a consumer group. The consumers of a group divide the partitions
+//     among themselves and read each partition in order. The cluster stores their offsets.
+//   - [Node.EnsureQueue] declares a work queue, which hands each record of a topic to one worker as
+//     a job. The queue retries a failed job, and can move it to a dead-letter topic.
+//   - [Node.NewReader] returns a [Reader], with which one goroutine reads one partition.
+//     [Node.NewTopicReader] reads whole topics. With both, you store the read position yourself.
+//   - [Node.NewTransactor] writes to several partitions atomically, and [Node.Transform] processes
+//     each record of a topic exactly once.
+//   - [Node.Attach] copies the records of one topic to another topic, optionally after a delay.
+//   - [Node.Accept] stores records on a member's own disk and delivers them later. It works even
+//     while a majority of the cluster is unavailable.
+//   - [Node.Members] and [Node.Status] describe the cluster. To add a member, start a node with
+//     Config.Join. To remove a member, call [Node.Decommission].
 //
 // # Keys, locks, state machines and schedules
 //
@@ -47,20 +59,24 @@
 //
 // # Stopping
 //
-// To shut down, close transactors, consumers, producers and readers, then the node.
-// [Node.Shutdown] waits until the cluster can spare it, and transfers leadership.
-// A process that dies without it loses no acknowledged record, but its partitions
-// wait for an election.
+// To shut down, first close your transactors, consumers, producers and readers. Then call
+// [Node.Shutdown], which waits until the cluster can work without the node and transfers the node's
+// leaderships. If a process dies without calling Shutdown, no record that a majority has
+// acknowledged is lost. However, the partitions that it led are unavailable until they have elected
+// new leaders.
 //
-// Nodes in one process share nothing, and the library never exits or panics the host, which is
-// the program that embeds it.
+// Several nodes can run in one process, and they share nothing. Stele never exits the host's
+// process or makes it panic.
 //
 // # Errors
 //
-// [OutcomeOf] classifies every error. After [OutcomeRetry], nothing happened and the
-// call may succeed later. After [OutcomeRefused], nothing happened and the same call
-// will never succeed. After [OutcomeUnknown], the call may have taken effect. The
-// error of a canceled call also matches ctx.Err().
+// [OutcomeOf] puts every error into one of three classes:
+//
+//   - [OutcomeRetry] means that the call had no effect and may succeed later.
+//   - [OutcomeRefused] means that the call had no effect and that repeating it will not help.
+//   - [OutcomeUnknown] means that the call may or may not have taken effect.
+//
+// The error of a canceled call also matches ctx.Err().
 //
 // # Other packages
 //
@@ -76,11 +92,12 @@
 //   - [github.com/stelelog/stele/topic/statuspage] shows the cluster in a browser.
 //   - [github.com/stelelog/stele/transport] defines the interface for a custom network.
 //
-// Packages topic, membership, metastore, raftlog and storage are the building blocks of a Node.
+// A Node is built from the packages topic, membership, metastore, raftlog and storage, which in
+// turn use etcd's raft library and Pebble. A host rarely imports these packages.
 //
-// Many types here are aliases of types in those packages. The comment of an alias names its
-// main fields and links to its methods. The go doc command does not follow aliases, so request
-// the details from the declaring package:
+// Many types in this package are aliases of types in those packages. The comment of an alias names
+// the type's main fields and links to its methods. The go doc command does not follow aliases, so
+// give it the package that declares the type:
 //
 //	go doc github.com/stelelog/stele.Node
 //	go doc github.com/stelelog/stele/topic.Producer.Produce

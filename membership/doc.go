@@ -1,13 +1,24 @@
 // Package membership manages the members of a cluster: bootstrap, joining, promotion to voter,
 // failure detection and decommissioning.
 //
-// It is a building block. Applications use the methods of stele.Node and need this package only
-// for the types and errors that those methods return. It can also run without a Node, over a
-// metastore, a raft group and any network; see the example.
+// A program that embeds Stele manages members through the methods of stele.Node. It needs only a
+// few types that those methods return, and package stele has an alias for each:
 //
-// "Group 1" is the metadata raft group. "The leader" is its leader. Errors are classified by
-// raftlog.ErrRetry (nothing happened; try again), raftlog.ErrRefused (nothing happened;
-// retrying will not help) and raftlog.ErrOutcomeUnknown (the operation may have taken effect).
+//   - [Seat] says whether a member has a vote.
+//   - [Step] says how far a decommission has come, and [Block] says why it cannot continue.
+//   - [Event] reports something that happened to a member.
+//
+// Most of the other names connect Stele's packages to each other. You need them only to run
+// membership without a Node, on your own metastore, raft group and network. In that case, start
+// with [Enter], [NewSteward] and the example.
+//
+// The sections below describe the design. In this package, "group 1" is the raft group that
+// replicates the metadata, and "the leader" is that group's leader. A voter is a member that has a
+// vote in group 1. A learner receives the metadata but has no vote.
+//
+// An error matches raftlog.ErrRetry (nothing happened; try again), raftlog.ErrRefused (nothing
+// happened; retrying will not help) or raftlog.ErrOutcomeUnknown (the operation may have taken
+// effect).
 //
 // # Node lifecycle
 //
@@ -33,15 +44,16 @@
 //	      ▼
 //	   leaving ─▶ removed from the configuration ─▶ record deleted, tombstone written
 //
-// An incarnation of a node lasts as long as its data directory. Names can be reused, but a node
-// ID, a replica ID and a nonce belong to one incarnation. A node whose disk was wiped has a new
-// nonce and is a new member, even under its old name. If a removed incarnation returns, the
-// tombstone of its nonce rejects it.
+// An incarnation of a node lasts as long as the node's data directory. A name can be reused, but a
+// node ID, a replica ID and a nonce belong to one incarnation. A node whose disk was wiped has a
+// new nonce and is a new member, even under its old name. When a member is removed, the cluster
+// keeps its nonce in a record called a tombstone, and rejects that incarnation if it returns.
 //
 // # Genesis
 //
-// Genesis is cluster bootstrap. Each initial member starts with an empty directory. Only the
-// first by name, the founder, may create the initial configuration, a Founding:
+// Genesis is the protocol that bootstraps a new cluster. Each initial member starts with an empty
+// directory. The member whose name sorts first is the founder. Only the founder may create the
+// initial configuration, which is called a Founding:
 //
 //	founder                          every other initial member
 //	-------                          --------------------------
@@ -56,27 +68,31 @@
 //	                                  comes from the founder it last responded to
 //	           ◀──── request ──────── (a member that missed the offer polls)
 //
-// Bootstrap needs a response from every initial member; a timeout never creates a cluster. A
-// Founding lists nonces as well as names, so a member whose disk was wiped can neither vote nor
-// bootstrap a second cluster. It joins instead. So does a member whose peers joined a cluster
-// themselves and have no Founding to send. Enter handles both bootstrap and joining.
+// Bootstrap needs a response from every initial member, so a timeout never creates a cluster. A
+// Founding lists nonces as well as names. A member whose disk was wiped can therefore neither vote
+// nor bootstrap a second cluster, and it joins the existing cluster instead. An initial member also
+// joins if its peers have themselves joined a cluster and have no Founding to send. [Enter] handles
+// both bootstrap and joining.
 //
-// A founder may send its Founding to some members, lose its disk, and probe the rest as a new
-// incarnation. Those members are then bound to the new incarnation and would wait for it
-// forever. So a member that receives a Founding from another founder forwards it to the one it
-// is bound to. An incarnation that sees a Founding without its own nonce durably renounces
-// bootstrapping and responds accordingly. The member may then adopt the Founding.
+// A founder may send its Founding to some members, lose its disk, and probe the remaining members
+// as a new incarnation. Those members are then bound to the new incarnation and would wait for it
+// forever. To prevent this, a member that receives a Founding from another founder forwards the
+// Founding to the founder that it is bound to. When that founder sees a Founding without its own
+// nonce, it records on disk that it will never bootstrap, and says so in its response. The member
+// may then adopt the Founding.
 //
 // Nodes without initial members create a cluster only when Genesis.Bootstrap is called on one of
 // them. bootstrap.go describes that protocol.
 //
 // # Joining
 //
-// A Joiner tries the addresses of recent leaders, newest first, and then its configured peers.
-// A node that is not the leader redirects it; one attempt follows at most four redirects. An
-// error from one peer does not end the attempt, and a silent one is not waited for before the
-// next is tried. A removed node no longer learns of
-// leaders, so it redirects to the members that it last knew. The leader decides with Admit:
+// A [Joiner] tries the addresses of recent leaders, newest first, and then its configured peers. A
+// node that is not the leader redirects the joiner, which follows at most four redirects in one
+// attempt. If a peer returns an error, the attempt continues with the next peer. The joiner also
+// tries the next peer without waiting for a peer that is silent. A removed node no longer learns of
+// new leaders, so it redirects to the members that it last knew.
+//
+// The leader uses [Admit] to decide on a request:
 //
 //	joining node                          reply               code
 //	removed or rejected incarnation       removed             409
@@ -99,19 +115,22 @@
 //
 // # Promotion
 //
-// A learner repeatedly requests promotion. The leader does not promote learners on its own
-// initiative, and observers never request it. The leader decides with Promote. A new leader
-// calls every learner at once and promotes none for 12 s, which exceeds the call timeout of 10
-// s. By then it knows which learners are unreachable; an unreachable voter could cost the
-// cluster its quorum.
+// A learner repeatedly requests promotion, and the leader decides with [Promote]. The leader never
+// promotes a learner that has not asked. An observer is a member that never asks.
 //
-// There are at most five voters. Further learners are standbys and keep requesting promotion. A
-// standby replaces a voter that leaves, or one that is dead and has had no raft contact for a
-// minute. The dead voter is demoted in the same joint change, not removed. The function Standby
-// has these rules, and those that spread the votes over zones. A new incarnation
-// replaces its unresponsive predecessor in one joint change, but only after every other voter
-// has durably committed the previous change. Otherwise the loss of one more disk could lose
-// both changes.
+// Promoting an unreachable learner could cost the cluster its quorum. A new leader therefore calls
+// every learner at once, and promotes no learner for 12 seconds. A call times out after 10 seconds,
+// so by then the leader knows which learners are unreachable.
+//
+// A cluster has at most five voters. Any further learners are standbys, which keep requesting
+// promotion. A standby replaces a voter that leaves. It also replaces a voter that is marked dead
+// and has had no raft contact for a minute. The same joint change demotes the dead voter, which
+// remains a member. The function [Standby] implements these rules, and the rules that spread the
+// votes over zones.
+//
+// A new incarnation of a node replaces its unresponsive predecessor in one joint change, but only
+// after every other voter has durably committed the previous change. Otherwise the loss of one more
+// disk could lose both changes.
 //
 // Adding a node as a learner first follows section 4.2.1 of the Raft dissertation, and
 // replacement by joint consensus follows section 4.3. Node IDs that are bound to a data
@@ -124,29 +143,31 @@
 // monotonic clock and only within its own term, because wall clocks jump and a new leader has
 // received no heartbeats yet. The timers restart after a process pause.
 //
-// A dead mark carries the timestamp of the member's last heartbeat and is rejected if a newer
-// heartbeat was applied first. If the marks would leave no majority of live voters, no voter is
-// marked, because the fault is more likely the leader's. A dead mark removes no replicas, and
-// the next heartbeat clears it.
+// The command that marks a member dead carries the timestamp of the member's last heartbeat. The
+// command is rejected if a newer heartbeat was applied first. If marking the silent voters would
+// leave no majority of live voters, the leader marks no voter, because the fault is more likely its
+// own. Marking a member dead removes no replicas, and the member's next heartbeat clears the mark.
 //
 // Ready reports whether a node can serve: it is the leader or has had contact with the leader
 // within 5 s, and its metadata has caught up at least once.
 //
 // # Decommissioning
 //
-// NextStep depends only on Facts, so a new leader resumes where the previous one stopped. A
-// node is not removed until it reports an empty backlog, unless an operator forces the removal.
-// A cancel invalidates earlier reports. The leader never removes itself: it transfers
-// leadership, and the next leader continues.
+// [NextStep] chooses the next step of a decommission from [Facts] alone, so a new leader resumes
+// where the previous leader stopped. A node is not removed until it reports an empty backlog,
+// unless an operator forces the removal. Canceling a decommission invalidates the node's earlier
+// reports. The leader never removes itself. It transfers its leadership, and the next leader
+// continues.
 //
 // A decommission leaves at least three voters unless it is forced, and it always leaves a live
 // majority. If a remaining voter is lost after the member was marked leaving, the member stays
 // a voter until another node joins or an operator forces the removal.
 //
-// The leaving mark resolves two races. A cancel can arrive while the configuration change is in
-// flight and its outcome is unknown. And a removed replica must not return under the same ID,
-// because delayed messages from before its removal would be attributed to it. So the mark is
-// committed first, in the same log as cancels.
+// Before the leader removes a member from the raft configuration, it commits a mark that the member
+// is leaving. The mark is in the same log as cancellations, and it resolves two races. First, a
+// cancellation can arrive while the configuration change is in flight and its outcome is unknown.
+// Second, a removed replica must not return under the same ID, because delayed messages from before
+// its removal would be attributed to it.
 //
 // # Loss of quorum
 //
@@ -156,19 +177,20 @@
 // its quorum. The plan is then applied to each directory; see recover_plan.go and
 // raftlog/forced_recovery.go.
 //
-// The cluster continues in the next recovery epoch. New IDs carry the epoch in their top bits,
-// so they cannot collide with IDs that the lost nodes allocated. Every frame and call carries
-// the epoch too, which fences lost nodes that return. The plan ID is sent with it: two clusters
-// that reached the same epoch by different plans reject each other's nodes, and no later plan
-// can combine them. Lost nodes are removed as in a forced decommission and get tombstones.
+// Each forced recovery raises a counter called the recovery epoch. New IDs carry the epoch in their
+// top bits, so they cannot collide with IDs that the lost nodes allocated. Every frame and call
+// carries the epoch too, so the cluster rejects a lost node that returns. The ID of the recovery
+// plan is sent with the epoch. Two clusters that reached the same epoch by different plans
+// therefore reject each other's nodes, and no later plan can combine them. Lost nodes are removed
+// as in a forced decommission and get tombstones.
 //
 // # Versions
 //
-// The metadata commands that this package uses require cluster version 2; below it, no node can
-// join. The leader raises the version once every member has announced support for it in the
-// current term; see NextVersion. A member that loses its disk does not block the upgrade: its
-// new incarnation counts instead, after the usual replacement timeout. A lost member without a
-// new incarnation blocks it for ten minutes.
+// The metadata commands that this package uses require cluster version 2, so no node can join a
+// cluster at version 1. The leader raises the version once every member has announced support for
+// the new version in the current term; see [NextVersion]. A member that loses its disk does not
+// block the upgrade, because its new incarnation counts instead after the usual replacement
+// timeout. A lost member without a new incarnation blocks the upgrade for ten minutes.
 //
 // A caller that does not know its peer's release sends the newest encoding of a request. If the
 // peer does not support it, the request has no effect, and the caller sends the result of

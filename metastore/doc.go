@@ -2,9 +2,15 @@
 // assignments and unique IDs. It is the state machine of raft group 1, the metadata group,
 // which has a replica on every node.
 //
-// The package is a building block. Most programs use it only through package stele, which opens
-// the [Store] and has aliases for its everyday types, such as [TopicConfig]. Import it to
-// inspect the metadata in detail, or to assemble a node from packages raftlog and storage.
+// A program that embeds Stele needs only a few names from this package, and package stele has an
+// alias for each:
+//
+//   - [TopicConfig] and [Retention] hold the settings of a topic.
+//   - [Topic] describes an existing topic and its partitions.
+//
+// Most of the other names connect Stele's packages to each other. You need them only to inspect the
+// metadata in detail, or to assemble a node from the packages raftlog and storage. In that case,
+// start with [Open], [Store] and the example. The sections below describe the design.
 //
 // # Changes
 //
@@ -20,10 +26,11 @@
 //	  ◀───────────── result ────── the leader's result         one Pebble batch: writes,
 //	  wait until applied locally                               applied index, configuration
 //
-// The effect of a command depends only on the command and the state, so it is the same on all
-// replicas, however they batch entries or restart. A rejected command also counts as applied.
-// IDs and placement are decided at apply, so proposals do not become stale. File format.go
-// specifies all encodings.
+// The effect of a command depends only on the command and the current state. The effect is
+// therefore the same on all replicas, no matter how they batch entries or when they restart. A
+// rejected command also counts as applied. IDs and the placement of replicas are decided when a
+// command is applied, so a proposal cannot become out of date. The file format.go specifies all
+// encodings.
 //
 // # Members
 //
@@ -33,9 +40,9 @@
 //	          └───────────────────┴─▶ remove ──▶ tombstone
 //
 // Package membership decides, on the leader, which nodes to admit, mark dead or remove. This
-// package rejects decisions that are based on outdated state: marking a member dead or
-// replacing it must name its last heartbeat, and a move must name the partition's generation.
-// Ordinary heartbeats do not wake [Store.Watch].
+// package rejects decisions that are based on outdated state. For that purpose, a command that
+// marks a member dead or replaces it must name the member's last heartbeat, and a move must name
+// the partition's generation. Ordinary heartbeats do not wake [Store.Watch].
 //
 // Leaving is irreversible. A member is marked as leaving before the removal of its metadata
 // replica is proposed, because such a proposal may commit at any later time, and a removed
@@ -60,8 +67,9 @@
 //	             ▲ └─▶ retiring ─▶ retired ─┘    soft deletion, until the grace period
 //	             └──── restoring ◀──┘            ends or the topic is undeleted
 //
-// Every command on a topic names its incarnation. Commands on a soft-deleted topic also name
-// the number of the [Deletion].
+// A topic gets a new ID, called its incarnation, each time that it is created. Every command on a
+// topic names the incarnation. A command on a soft-deleted topic also names the number of the
+// [Deletion].
 //
 // # Versions
 //
@@ -70,23 +78,27 @@
 //
 // # Durability
 //
-// A change that returned nil is in the journals of a quorum. The database is not synced for it.
-// Effects, applied index, term and configuration are written in one batch, also for empty,
-// rejected and configuration entries. A crash therefore leaves the state of some applied index,
-// and the raft log is replayed from there. No entry is skipped or applied twice.
+// When a change returns without an error, it is in the journals (the write-ahead logs) of a quorum.
+// The database itself is not synced for each change. Instead, the store writes an entry's effects,
+// the applied index, the term and the configuration in one atomic batch. It does so for empty,
+// rejected and configuration entries too. After a crash, the database therefore holds the state at
+// some applied index, and the raft log is replayed from there. No entry is skipped or applied
+// twice.
 //
 // The state starts with the [Genesis] at index 1, which is not in the log: each initial member
 // writes it locally. A node that joins later starts empty.
 //
 // # Snapshots
 //
-// A replica that needs entries which the leader has trimmed (see Config.TrimLogBytes) requests
-// a snapshot over a stream ([MethodSnapshot]). The snapshot arrives in chunks and is stored
-// next to the current state. An interrupted transfer resumes if the sender still holds that
-// snapshot. Once the snapshot is complete and verified, the log is reset to its index and it
-// replaces the current state, in a crash-safe order. The store keeps serving calls meanwhile,
-// and the rule for catching up is unchanged. A snapshot that is late, corrupt, from another
-// cluster or not ahead of the state has no effect.
+// If a replica needs entries that the leader has already trimmed (see Config.TrimLogBytes), it
+// requests a snapshot over a stream ([MethodSnapshot]). The snapshot arrives in chunks and is
+// stored next to the current state. An interrupted transfer resumes if the sender still holds that
+// snapshot.
+//
+// Once the snapshot is complete and verified, the replica resets its log to the snapshot's index
+// and replaces its state. The order of these steps makes a crash harmless. The store keeps serving
+// calls meanwhile, under the rules in the section "Reads". A snapshot has no effect if it is late,
+// corrupt, from another cluster or no newer than the current state.
 //
 // # State hashes
 //
@@ -105,30 +117,35 @@
 //
 // # Recovery epochs
 //
-// A forced recovery appends a command, offline, to the surviving log. The command raises the
-// recovery epoch, which forms the top 16 bits of every ID, so IDs stay unique even if counters
-// were rewound. It also records the survivors' new replicas, marks the other members for
-// removal, and clears producer names, whose epochs the lost nodes may have raised. Detached
-// data is kept, and nothing may be destroyed, until the operator calls [Store.EndHold].
+// When a majority is permanently lost, an operator can force a recovery, which appends a command to
+// the surviving log while the node is stopped. The command raises the recovery epoch. The epoch
+// forms the top 16 bits of every ID, so IDs stay unique even if their counters have moved
+// backwards.
+//
+// The command also records the survivors' new replicas and marks the other members for removal. It
+// clears the names of producers, because the lost nodes may have raised those producers' epochs.
+// Detached data is kept, and nothing may be destroyed, until the operator calls [Store.EndHold].
 //
 // # Proofs
 //
-// The local state never suffices to destroy data. [Store.Confirm] performs a linearizable read,
-// checks a claim locally and polls the voters. If a majority confirms the claim and none denies
-// it, Confirm returns the proof that destructive calls require. On any failure there is no
-// proof and the data stays. File confirm.go gives the safety argument.
+// A node never destroys data on the evidence of its local metadata alone. It first passes a claim,
+// such as that a topic was deleted, to [Store.Confirm]. Confirm performs a linearizable read,
+// checks the claim locally and polls the voters. If a majority confirms the claim and no voter
+// denies it, Confirm returns the proof that destructive calls require. If any step fails, there is
+// no proof and the data stays. The file confirm.go explains why this is safe.
 //
 // # Reads
 //
-// After a restart, the local state is arbitrarily old. Until the store has caught up,
-// assignment lookups return [ErrUnavailable], never "not found" or an outdated list. The store
-// has caught up once a recent linearizable read of this process has succeeded in the current
-// term and the state machine has applied its index. It then stays caught up.
+// After a restart, the local state can be arbitrarily old. Until the store has caught up, looking
+// up a replica assignment returns [ErrUnavailable], and never "not found" or an outdated list. The
+// store has caught up once this process has made a recent linearizable read in the current term,
+// and has applied the log up to that read's index. From then on, the store always counts as caught
+// up.
 //
-// Reads are stale by default (Topic, Topics, TopicByIncarnation, Members, Moves, Setting). They
-// include the store's own changes after [Store.Session], and are linearizable after
-// [Store.Barrier]; see also [Store.FindTopic]. All are served from memory, except for
-// tombstones, loads and settings.
+// By default, Topic, Topics, TopicByIncarnation, Members, Moves and Setting read the local state,
+// which may be out of date. Call [Store.Session] first to see this store's own changes, or
+// [Store.Barrier] to make the read linearizable; see also [Store.FindTopic]. Reads are served from
+// memory, except for reads of tombstones, loads and settings.
 //
 // # Mirrors
 //

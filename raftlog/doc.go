@@ -1,9 +1,21 @@
 // Package raftlog runs many raft groups on one node over a shared journal, and
 // applies their entries to state machines that the caller supplies.
 //
-// It is a building block of a Stele node. Programs that produce and consume
-// records use package stele instead. For a replicated state machine, package
-// topic/state needs far less code, and brings snapshots and membership.
+// A program that embeds Stele needs only a few names from this package, and gets them through
+// package stele:
+//
+//   - [OutcomeOf] and [Outcome] tell you whether a failed call is safe to retry.
+//   - [Status], which is stele.GroupStatus, describes a replica of a raft group.
+//
+// Most of the other names connect Stele's packages to each other. You need them only to run raft
+// groups of your own. In that case, start with [Open], [Host], [Group], [StateMachine] and the
+// example. If you just want a replicated state machine, use package topic/state, which needs far
+// less code and includes snapshots and membership.
+//
+// The sections below describe the design. In this package, a host is a [Host], which runs the
+// groups of one node. The journal is the write-ahead log that those groups share. A journal frame
+// holds one group's new entries and raft state, and a round is a batch of frames that is written
+// and synced together.
 //
 // # Layers
 //
@@ -22,10 +34,10 @@
 // entries. The same Core runs in production, driven by a Host, and in the
 // simulator (internal/suite/sim), which checks the properties below after each step.
 //
-// With Config.Loops, the groups are divided among several goroutines. In each turn of
-// the loop they step their groups and send messages in parallel. They share one journal,
-// so the number of syncs does not change. Ticks, pings, catch-up scheduling and the opening
-// and closing of groups run between those phases.
+// With Config.Loops, the groups are divided among several goroutines. In each turn of the loop,
+// these goroutines step their groups and send messages in parallel. They share one journal, so the
+// number of syncs does not change. Between the parallel phases, the host ticks, sends pings,
+// schedules catch-up, and opens and closes groups.
 //
 // # Ordering of writes, messages and applies
 //
@@ -44,11 +56,12 @@
 // own vote is durable, crash, and win the same term again with different entries,
 // which breaks log matching. TestRaftAloneLeadsATermTwice demonstrates this.
 //
-// A frame with only a commit index does not trigger a sync, but it is written:
-// losing the commit index during a configuration change can give a term two leaders.
+// A frame that changes only the commit index does not trigger a sync. The frame is still written,
+// because losing the commit index during a configuration change can give a term two leaders.
 //
-// With GroupOptions.Prewrite, the large entries of a busy group are synced in its log
-// first, and their frames refer to them. Its later frames wait; other groups do not.
+// With GroupOptions.Prewrite, a busy group first syncs its large entries in its own log, and the
+// journal's frames only refer to those entries. The group's later frames wait for that sync, but
+// other groups do not.
 //
 // # Proposals
 //
@@ -82,10 +95,10 @@
 // same reason, a replica that has applied its own removal keeps voting until the
 // removal is confirmed (Config.Removed, Host.Retire).
 //
-// To add a replica, open it with GroupOptions.Join, add it as a learner, and promote it
-// when it has caught up, as the example does. It follows any leader, replays the log,
-// and does not campaign until it is a voter. Only a program that calls Group.TrimLog
-// needs snapshots. Status.NeedsSnapshot says that a replica waits for one.
+// To add a replica, open it with GroupOptions.Join, add it as a learner, and promote it when it has
+// caught up, as the example does. The new replica follows any leader and replays the log. It does
+// not campaign until it is a voter. A program needs snapshots only if it calls Group.TrimLog.
+// Status.NeedsSnapshot reports that a replica is waiting for a snapshot.
 //
 // # Snapshots
 //
@@ -98,24 +111,27 @@
 //
 // # Reads
 //
-// Linearizable reads use ReadIndex (Raft thesis, section 6.4): the leader confirms its
-// leadership with a quorum and returns an index to wait for. One round runs at a time
-// and serves all reads that arrived before it began. The next begins once their callers
-// have returned, so that those who read again share it. Each attempt has a request ID
-// that is unique across attempts, processes and replicas. A leader responds only after
-// it has committed an entry in its term, and keeps requests until then. There are no lease reads.
+// Linearizable reads use ReadIndex (Raft thesis, section 6.4). The leader confirms its leadership
+// with a quorum and returns an index to wait for. One confirmation runs at a time, and it serves
+// all reads that arrived before it began. The next confirmation begins once the callers of those
+// reads have returned, so that callers who read again can share it.
+//
+// Each attempt has a request ID that is unique across attempts, processes and replicas. A leader
+// holds requests until it has committed an entry in its term. Reads never rely on a leader lease.
 //
 // # Sleep
 //
-// With Config.Sleep, hosts ping each other once per heartbeat interval, and an idle
-// group is neither ticked nor sends messages. The metadata group never sleeps. Sleep
-// affects only when elections start: commits and reads still need a quorum.
+// With Config.Sleep, an idle group goes to sleep, which means that it is not ticked and sends no
+// messages. Instead, the hosts ping each other once per heartbeat interval. The metadata group
+// never sleeps. Sleep affects only when elections start. Commits and reads still need a quorum.
 //
-// A leader sleeps once its log has not grown for half an election timeout, nothing is
-// in progress, and every follower either has the whole log or is on a silent node. It
-// sends its followers a sleep record. A proposal, a read or a message wakes a replica.
-// One that wakes, fails, closes or cannot sleep sends a wake record. Records travel in
-// pings and are numbered, so the next ping reveals a loss.
+// A leader goes to sleep when three conditions hold: its log has not grown for half an election
+// timeout, nothing is in progress, and every follower either has the whole log or is on a silent
+// node. The leader then sends its followers a sleep record.
+//
+// A proposal, a read or a message wakes a replica. A replica sends a wake record when it wakes,
+// fails, closes or cannot sleep. Sleep and wake records travel in pings. They are numbered, so the
+// next ping reveals a lost record.
 //
 //	event                            reaction
 //	a record is lost                 the groups that the two nodes share wake
@@ -138,8 +154,8 @@
 // readers may learn of a commit from the next append (GroupOptions.LazyCommits). Timeouts
 // do not change.
 //
-// A host without peers ticks only once a second while all but the metadata group sleep
-// and nothing is being written.
+// A host without peers ticks only once a second while nothing is being written and every group
+// except the metadata group is asleep.
 //
 // Pings carry the sender's election timeout, so hosts may differ in their timing. A
 // slower host sends heartbeats and pings as often as the fastest one needs them.
@@ -180,26 +196,27 @@
 // milliseconds per sync stays below StallTimeout and moves no leadership. A false alarm
 // costs one transfer per leadership.
 //
-// A disk with so many bytes to write that it needs longer than StallTimeout gets that time, up to
-// four times StallTimeout. The estimate assumes a quarter of its recent rate, and at least 2 MiB/s.
+// If a disk has more bytes to write than it can finish within StallTimeout, the host allows it the
+// time that it should need, up to four times StallTimeout. To estimate that time, the host assumes
+// a quarter of the disk's recent write rate, and at least 2 MiB/s.
 //
 // # Stalled replication
 //
-// A network may lose appends and still carry heartbeats. A follower that responds, waits
-// neither for its disk nor for a snapshot, and acknowledges nothing new for 10 s (or five
-// election timeouts, if that is longer) is stalled. Host.ReplicationStalls lists it after
-// three times as long.
+// A faulty network may lose appends and still carry heartbeats. A follower counts as stalled if it
+// responds but acknowledges nothing new for 10 s, or for five election timeouts if that is longer.
+// This does not apply while the follower waits for its disk or for a snapshot.
+// Host.ReplicationStalls lists the follower after three times that period.
 //
-// A leader that cannot commit because of such followers waits one more second per MiB of
-// uncommitted entries, up to ten, or longer if a timed probe shows a slow link.
-// Its node then becomes suspect. The leader resigns if the
-// other voters can elect one of themselves that is not suspect. Each resignation quadruples
-// the extra wait, so that a large entry on a slow link commits in the end.
+// If stalled followers keep a leader from committing, the leader waits one more second for each MiB
+// of uncommitted entries, up to ten seconds. It waits longer if a timed probe shows that the link
+// is slow. The leader's node is then marked as suspect, because its own network may be at fault.
+// The leader resigns if the other voters can elect a leader that is not suspect. Each resignation
+// quadruples the extra wait, so that a large entry on a slow link eventually commits.
 //
-// A suspect node keeps the leaderships in which it still commits. It declines transfers, and
-// wins an election only if no other replica has within six election timeouts. After a minute,
-// it starts to send probes of Config.MaxMessageBytes in ClassBulk. It is suspect until they
-// reach a quorum, or until it restarts.
+// A suspect node keeps leading the groups in which it can still commit. It declines leadership
+// transfers, and it wins an election only if no other replica has won within six election timeouts.
+// After a minute, the node starts to send probes of Config.MaxMessageBytes in ClassBulk. It remains
+// suspect until the probes reach a quorum, or until it restarts.
 //
 // # Loss of a majority
 //

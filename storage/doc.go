@@ -1,8 +1,17 @@
 // Package storage manages a node's data directory: the raft write-ahead log, the partition logs
 // and the node's identity.
 //
-// It is a building block. Applications use package stele, and need this one only for its ID and
-// error types, for [FS], or to inspect a stopped node with [ReadOffline].
+// A program that embeds Stele needs only a few names from this package:
+//
+//   - [Offset], [NodeID] and [ClusterID] have aliases in package stele.
+//   - [FS] replaces the file system in a test, and [DiskFS] returns the real file system.
+//   - [ReadOffline] inspects the directory of a stopped node.
+//
+// Most of the other names connect Stele's packages to each other. You need them only to use the
+// journal and the logs without a node. In that case, start with [Open], [Store], [Log] and the
+// example.
+//
+// # Design
 //
 // A node is a member of many raft groups. Syncing separate files for each would saturate the
 // disk, so all groups share one write-ahead log, the journal:
@@ -19,31 +28,38 @@
 //	                              | two copies       |
 //	                              +------------------+
 //
-// The journal is a sequence of frames that hold the entries and hard states of all groups.
-// [Store.WriteRound] writes a batch of frames, called a round, atomically. When a file is full,
-// [Store.Rotate] starts a new generation in another file with the states of all replicas.
-// [Store.Checkpoint] syncs the partition logs and records that replay starts at that
-// generation, after which older files are reused. The checkpoint table has one row per replica:
-// its hard state, its configuration and the durable position of its log.
+// The journal is a sequence of frames. The frames hold the entries of all groups, and their hard
+// states: the term, the vote and the commit index. [Store.WriteRound] atomically writes a batch of
+// frames, which is called a round. When a journal file is full, [Store.Rotate] continues in another
+// file, which begins with the states of all replicas. This starts a new generation of the journal.
 //
-// [Open] reads the table, replays the journal and rewrites the result as a new generation (see
-// recovery.go, and format.go for the encoding). It does not read the partition logs.
-// [Store.OpenLog] truncates each at its checkpointed position, and raft reapplies the entries
-// in ReplicaState.Tail. A replica that installs a snapshot switches to a new log with a single
-// frame, called a reset.
+// [Store.Checkpoint] syncs the partition logs, and records that a replay can start at the new
+// generation. Older journal files can then be reused. The checkpoint table has one row for each
+// replica, with the replica's hard state, its configuration and the durable position of its log.
 //
-// A partition log holds committed entries with the result of applying them: the [Verdict] and
-// the offsets. It is never truncated by a raft conflict. Its segments depend only on the
-// entries, so replicas can be compared file by file.
+// [Open] reads the checkpoint table, replays the journal and writes the result as a new generation.
+// The file recovery.go describes these steps, and format.go describes the encoding. Open does not
+// read the partition logs. [Store.OpenLog] truncates a log at its checkpointed position, and raft
+// then reapplies the entries in ReplicaState.Tail. A replica that installs a snapshot switches to a
+// new log with a single frame, which is called a reset.
 //
-// [Log.Prewrite] saves writing a large entry twice. It syncs most of the entry's data at its
-// future place beyond the end of the log, and the journal stores a reference to it.
+// A partition log holds committed entries, together with the result of applying each entry: its
+// [Verdict] and its offsets. Because the entries are committed, a raft conflict never truncates the
+// log. The log's segment files depend only on the entries, so replicas can be compared file by
+// file.
 //
-// A topic directory has the topic's incarnation ID in its name and in a marker file, which is
-// checked whenever a file in it is opened. Directories that must not be served are moved to
-// quarantine. There they can be inspected ([Store.Describe], [Store.ReadQuarantined]), and
-// deleting them requires proof from the metadata that they are obsolete. An operator can
-// identify a directory that lost its marker with [Adopt].
+// [Log.Prewrite] avoids writing a large entry twice. It writes and syncs most of the entry's data
+// beyond the end of the log, at the place that the entry will have. The journal then stores a
+// reference to that data.
+//
+// A topic's incarnation ID distinguishes it from earlier topics of the same name. The ID is in the
+// name of the topic's directory and in a marker file. The store checks the marker whenever it opens
+// a file in the directory. If a directory has lost its marker, an operator can identify it with
+// [Adopt].
+//
+// A directory that must not be served is moved to quarantine, where [Store.Describe] and
+// [Store.ReadQuarantined] can inspect it. Deleting a quarantined directory requires proof from the
+// metadata that the directory is obsolete.
 //
 //	<dir>/LOCK  FORMAT  IDENTITY  SYNCED
 //	<dir>/HALTED  conflicts/    after a conflict with other replicas: history.go
@@ -81,16 +97,18 @@
 //   - If the pages that the journal refers to are corrupt, OpenLog returns ErrLogLost for that
 //     replica.
 //   - A torn write at the end of the journal was never acknowledged and is discarded.
-//   - A write to a full disk releases ballast. Without ballast, or without a file
-//     descriptor, a writer waits ([Store.RetryShortages]) or fails. A reader gets the error.
+//   - When the disk is full, a write makes room by shortening the ballast files, which only reserve
+//     space. If no ballast or no file descriptor is left, a writer waits ([Store.RetryShortages])
+//     or fails. A reader gets the error.
 //
 // # Assumptions
 //
-// A successful sync makes a file's content and size durable. Sector writes are atomic. Only the
-// Store changes the directory, and it is never replaced by an older copy.
+// This package assumes that a successful sync makes a file's content and size durable, and that
+// sector writes are atomic. It also assumes that only the Store changes the directory, and that the
+// directory is never replaced by an older copy.
 //
-// Open detects a truncated, zeroed or deleted journal tail by comparing the journal with the
-// SYNCED file. After a process crash this covers every acknowledged round. After a power loss
-// it covers the rounds up to the last [Store.SyncEnd]; the loss of later ones looks like a torn
-// tail.
+// Open compares the journal with the SYNCED file to detect that the end of the journal was
+// truncated, zeroed or deleted. After a process crash, this check covers every acknowledged round.
+// After a power loss, it covers the rounds up to the last [Store.SyncEnd]. Open cannot tell the
+// loss of later rounds from a write that the power loss interrupted.
 package storage

@@ -1,9 +1,16 @@
-// Package topic stores records in topics. A topic is a set of partitions, and each
-// partition is a raft group whose committed log is what readers read.
+// Package topic stores records in topics. A topic is a set of partitions. Each partition is a raft
+// group, and readers read that group's committed log.
 //
-// Most programs use the root package, stele, which has aliases for the everyday types
-// documented here: [Producer], [Reader], [Record] and the errors. [Manager] and
-// [Partition] are building blocks for programs that assemble their own node.
+// A program that embeds Stele needs only a few names from this package, and package stele has an
+// alias for each:
+//
+//   - [Producer] and [ProducerConfig] write records.
+//   - [Reader] reads one partition, beginning at a [Start], and returns the records in a [View].
+//   - [Record] holds a key, a value and headers.
+//
+// Most of the other names, such as [Manager] and [Partition], connect Stele's packages to each
+// other. You need them only if you assemble a node yourself. The sections below describe the
+// design.
 //
 // # The path of a record
 //
@@ -11,9 +18,13 @@
 //	(many       (built by the  (local or   (quorum,       (offset,  (committed        (whole
 //	 callers)    producer)      remote)     synced)        verdict)  entries only)     batches)
 //
-// A batch is one raft entry. It has the same bytes in the journal, on the network, in the
-// partition log and in a reader's buffer, except that reads fill in the base offset.
-// Replicas decide each entry's offsets and verdict at apply, from earlier entries alone:
+// A producer groups records into batches, and each batch becomes one raft entry. A batch has the
+// same bytes in the journal (the node's write-ahead log), on the network, in the partition log and
+// in a reader's buffer. The only exception is the offset of the first record, which a read fills
+// in.
+//
+// When a replica applies an entry, it decides what the entry does and which offsets it gets. This
+// decision, called the verdict, depends only on the entry and on earlier entries:
 //
 //	verdict     entry                                                    offsets
 //	data        records that were appended                               count
@@ -29,22 +40,25 @@
 //
 // # Producing
 //
-// A producer keeps a queue per partition. Records occupy its buffer until they have a
-// result. When the buffer is full, calls wait in arrival order, or fail if
-// ProducerConfig.FailWhenFull is set. Space is freed before a callback runs, so a callback
-// may produce.
+// A producer keeps a queue for each partition. A record takes up space in the producer's buffer
+// until it has succeeded or failed. When the buffer is full, calls wait in the order of their
+// arrival, or fail if ProducerConfig.FailWhenFull is set. The producer frees a record's space
+// before it runs the callback, so a callback may produce more records.
 //
 // Within a partition, the records of one call, and of consecutive successful calls, have
 // ascending offsets. Concurrent calls and different partitions are unordered. The
 // ProduceAsync callbacks of a partition run one at a time in call order, except for calls
 // whose context ended.
 //
-// A batch that was not accepted, or whose outcome is unknown, is resent unchanged until it
-// has a result or the producer is closed. A remote attempt ends when the local replica
-// learns of a new leader or term. Without a local replica it ends after 2 s, doubling up to
-// CallTimeout. Callers see such failures only if their context ends, or if nothing can have
-// been appended for CallTimeout. Refused batches are not resent, nor are batches for an
-// earlier incarnation of the topic.
+// If a batch was not accepted, or its outcome is unknown, the producer resends it unchanged until
+// it has a result or the producer is closed. The caller sees such a failure only if its context
+// ends, or if CallTimeout passes and the batch has certainly not been appended. The producer does
+// not resend a refused batch. Nor does it resend a batch for an earlier incarnation of the topic,
+// that is, for a deleted topic of the same name.
+//
+// The producer abandons an attempt on a remote leader when the local replica learns of a new leader
+// or term. If the node has no replica, the attempt times out after 2 s. That timeout doubles with
+// each attempt, up to CallTimeout.
 //
 // # Idempotence
 //
@@ -54,41 +68,46 @@
 // batches use the new ID, and those already sent have an unknown outcome. With
 // ProducerConfig.Anonymous, only batches that were certainly not appended are resent.
 //
-// Producer state is derived from the log, and snapshotted at the same indexes on all
-// replicas. A reopened replica loads it when it first applies records.
+// Each replica derives its knowledge of the producers from the log. All replicas take snapshots of
+// this state at the same indexes. A reopened replica loads the state when it first applies records.
 //
 // # Reading
 //
-// A replica serves records up to its high watermark, which is what it has applied. It
-// starts serving once a leader of the current term has confirmed that the watermark has not
-// regressed. A reader sends the highest watermark it has seen, and a replica that is behind
-// it returns an error.
+// A replica serves records up to its high watermark, which is the end of the records that it has
+// applied. The replica starts serving once a leader of the current term has confirmed that the
+// watermark has not moved backwards. With each request, a reader sends the highest watermark that
+// it has seen. A replica that is behind that watermark returns an error.
 //
-// A reader prefers the local replica. If that is missing, behind or not yet readable, the
-// reader tries other nodes, leader first, with long polls of up to FetchWait. After an empty
-// local poll it checks another replica, in case the local one has stalled. Failures are
-// retried until ctx ends. Offsets ascend without repeats, and without gaps unless the topic
-// is compacted.
+// A reader prefers the local replica. If the local replica is missing, behind or not yet readable,
+// the reader tries other nodes, beginning with the leader. Each request waits for new records for
+// up to FetchWait. When a local request returns nothing, the reader checks another replica, in case
+// the local replica has stalled. The reader retries after failures until its context ends. Offsets
+// ascend and never repeat, and they have gaps only if the topic is compacted.
 //
 // # Append times
 //
-// Every batch carries its append time, by the cluster's time of day at the leader. Append
-// times never decrease within a partition: a batch with an earlier time is refused at apply
-// and resent. [FromTime] is therefore a binary search with the same result on all replicas.
+// Every batch carries an append time, which the leader takes from the cluster's clock. Append times
+// never decrease within a partition, because the replicas refuse a batch with an earlier time and
+// the producer resends it. [FromTime] can therefore use a binary search, which has the same result
+// on all replicas.
 //
-// From cluster version 4, a [KindRewind] entry corrects an append time that is in the
-// future. Records before that entry count as appended no later than it.
+// From cluster version 4, a [KindRewind] entry corrects an append time that is in the future.
+// Earlier records are treated as if they had been appended no later than that entry.
 //
 // # Retention
 //
-// A topic can limit the age and size of its partitions. Committed entries remove the same
-// records on all replicas. A compacted topic instead keeps the latest record of each key.
+// A topic can limit the age and size of its partitions. Old records are removed by an entry in the
+// log, so all replicas remove the same records. A compacted topic instead keeps the latest record
+// of each key.
 //
 // # Managers
 //
-// A [Manager] runs a node's share of all topics. Once the metadata has caught up, its
-// reconciler opens the replicas assigned to the node, and moves those of deleted topics to
-// quarantine. It retries failures with backoff, without delaying other replicas.
+// A [Manager] runs all partition replicas of one node. Once the node's metadata has caught up, a
+// background task called the reconciler opens the replicas that are assigned to the node. It moves
+// the replicas of deleted topics to quarantine, a directory whose data is kept but not served. If
+// one replica fails, the reconciler retries with backoff and does not delay the other replicas.
+//
+// This table shows what each call waits for. The outcome of the error is in parentheses.
 //
 //	call                waits for                             ends early with
 //	CreateTopic         a metadata quorum, and a leader in    ctx (unknown)
@@ -109,27 +128,31 @@
 // operation may have happened (unknown). See [raftlog.OutcomeOf]. A call whose context has
 // already ended does nothing, and closing the manager ends all calls with [ErrClosed].
 //
-// A missing topic or partition is reported only after a linearizable read. Names are
-// case-sensitive, but two names that differ only in case cannot coexist.
+// Before a call reports that a topic or partition does not exist, it confirms this with a
+// linearizable read of the metadata. Names are case-sensitive, but two topics cannot have names
+// that differ only in case.
 //
 // # Moves
 //
-// Replicas move while their partition serves: when a node drains, joins or fills up, or on
-// [Manager.MoveReplica]. The metadata leader chooses moves with [Planned] and records each as
-// the partition's target. The partition's leader then reconfigures its group step by step.
+// A replica can move to another node while its partition stays available. Replicas move when a node
+// joins, is being decommissioned or runs out of space, and when [Manager.MoveReplica] is called.
+// The metadata leader chooses moves with [Planned] and records each destination in the metadata.
+// The partition's leader then reconfigures its raft group step by step.
 //
-// The new replica joins as a learner. It copies the log and producer state of any other
-// replica, resuming from another if interrupted, and gets the rest through raft. One joint
-// configuration change then replaces the old replica. That one is detached, with its files
-// intact, once a quorum of the new configuration knows of the change.
+// The new replica joins as a learner, which has no vote. It copies the log and the producer state
+// from any other replica, and can resume an interrupted copy from a different replica. It receives
+// the remaining entries through raft. One joint configuration change then replaces the old replica
+// with the new replica. Once a quorum of the new configuration knows of the change, the old replica
+// is detached. Its files are left intact.
 //
 // A move is canceled if its destination drains or has been dead for two minutes, or if the
 // topic is deleted. The replicas of a dead node stay assigned to it for Config.RebuildAfter.
 // A move that delays the replacement of a disposable node is canceled at once.
 //
-// A partition's first replica is its preferred leader. Unless its node is draining, it gets
-// the leadership back once it has caught up. When no replicas move, the metadata leader reorders
-// them to even out the preferred leaders.
+// A partition's first replica is its preferred leader. The preferred leader gets the leadership
+// back once it has caught up, unless its node is being decommissioned. While no replicas are
+// moving, the metadata leader reorders the lists of replicas to spread the preferred leaders evenly
+// over the nodes.
 //
 // # Deletion
 //
@@ -144,8 +167,9 @@
 //
 // # Goroutines
 //
-// [Manager] lists its goroutines and those of its producers. A producer whose leaders are
-// local and healthy needs none: its callers and the raft groups send the queued batches.
-// A [Reader] runs in its caller's goroutine. A [Partition] runs in those of its callers and
-// of its group, which calls Apply, Applied and the callbacks of Append.
+// The comment of [Manager] lists the goroutines of the manager and its producers. A producer needs
+// no goroutine while its leaders are local and healthy, because its callers and the raft groups
+// send the queued batches. A [Reader] runs in its caller's goroutine. A [Partition] runs in the
+// goroutines of its callers and of its raft group. The group calls Apply, Applied and the callbacks
+// of Append.
 package topic

@@ -1,8 +1,22 @@
-// Package transport carries frames, calls and streams between the nodes of a cluster. It deals
-// in addresses and traffic classes and does not interpret payloads.
+// Package transport carries messages between the nodes of a cluster. It does not interpret their
+// contents.
 //
-// It is a building block. Most applications only set the network fields of stele.Config. Use
-// this package to tune TCP, to test over an in-memory network, or to implement a Transport.
+// Most programs that embed Stele only set the network fields of stele.Config. The others need a few
+// names from this package:
+//
+//   - [TLS] and [Secrets] hold credentials. Package stele has aliases for them.
+//   - [NewTCP] and [TCPConfig] let you tune TCP or supply your own connections.
+//   - [NewNetwork] creates an in-memory network for tests.
+//   - [Transport] is the interface to implement for any other kind of network.
+//
+// Most of the other names connect Stele's packages to a transport. You need them only if you
+// implement a Transport or use one without a node.
+//
+// # Design
+//
+// A transport offers three ways to communicate. Send sends a one-way message, called a frame, in
+// one of several traffic classes. Call sends a request and waits for the response. OpenStream opens
+// a stream of bytes.
 //
 //	             ordered     response   backpressure    failure
 //	Send         per class   no         no (bounded)    dropped and counted
@@ -50,21 +64,25 @@
 //
 // # Clients
 //
-// A peer with a certificate from TLS.ClientCAFile, or a secret from Secrets.Clients, is a client.
-// It has a Peer.User, cannot be dialed, makes only calls, and is bounded by UserLimits. What it may
-// call is up to the Handler. Another Transport marks a client by setting Peer.User.
+// A peer is a client if it presents a certificate from the authority in TLS.ClientCAFile, or a
+// secret from Secrets.Clients. A client has a Peer.User. It cannot be dialed, it can only make
+// calls, and UserLimits apply to it. The Handler decides which calls a client may make. A custom
+// Transport marks a peer as a client by setting Peer.User.
 //
 // # Hostile peers
 //
-// A connection must finish all its handshakes within HandshakeTimeout (3 s). At most
-// MaxHandshakes (128) may be in progress. A further connection evicts the oldest one from the
-// host with the most (for IPv6, the /64 network), so a flood displaces only itself. Accepting
-// never waits for a handshake. Rejections are counted in Stats.Refused and logged once a minute
-// per host, for up to 1024 hosts.
+// A connection must finish all its handshakes within HandshakeTimeout (3 s). At most MaxHandshakes
+// (128) handshakes may be in progress. When a further connection arrives, TCP finds the remote host
+// with the most pending handshakes, and closes the oldest of them. A host that floods the listener
+// therefore displaces only its own connections. For IPv6, a /64 network counts as one host.
 //
-// TCP rejects a process while another one with the same node ID is connected, and logs an error
-// if both keep running; see roster.go. Memory and other transports that rely on Admit detect
-// such a clone only when it contacts the original. Package transporttest requires no more.
+// Accepting a connection never waits for a handshake. Rejections are counted in Stats.Refused and
+// logged once a minute per host, for up to 1024 hosts.
+//
+// TCP rejects a process while another process with the same node ID is connected, and logs an error
+// if both keep running; see roster.go. Memory and other transports that rely on Admit detect such a
+// clone only when it contacts the original process. That weaker check is enough to pass the tests
+// of package transporttest.
 //
 // # Errors
 //
@@ -90,9 +108,9 @@
 //	            credentials were withdrawn
 //	host        one per call to a custom connection that is not a socket
 //
-// A lane is a kind of connection: a traffic class, calls, or a stream. Close stops all
-// goroutines and waits for them, including handlers, but abandons those that a custom connection
-// blocks. TCP never holds two of its locks at once.
+// A lane is a kind of connection: a traffic class, calls, or a stream. Close stops all goroutines,
+// including handlers, and waits for them. It does not wait for a goroutine that is blocked in a
+// custom connection. TCP never holds two of its locks at once.
 //
 // Memory runs one goroutine per sending peer and class, and one per call or stream being
 // served.
