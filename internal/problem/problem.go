@@ -1,7 +1,8 @@
 // Package problem describes conditions that last and need a person.
 //
-// Each kind of problem is declared once, in kinds.go, with its code, severity and advice. A component that
-// knows of one puts it in its node's [List]. Those that follow from the members' reports, such as a partition
+// Each kind of problem is declared once, with its code, severity and advice, in the kinds_*.go file of its subject.
+// kinds.go lists them all. A component that knows of a problem puts it in its node's [List].
+// Problems that follow from the members' reports, such as a partition
 // without a leader, are derived in package status. Problems are kept only in memory, and nothing that decides
 // on readiness may read them.
 //

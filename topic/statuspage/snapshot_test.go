@@ -52,9 +52,9 @@ func TestMessageIDs(t *testing.T) {
 	l.MessageIDs, l.MessageIDLimit = 89, 100
 	page := rendered(t, s, query{})
 	require.Contains(t, page, "deduplicates for 1m0s: 89 IDs")
-	require.NotContains(t, page, "little room")
+	require.NotContains(t, page, "close to its limit")
 	l.MessageIDs++
-	require.Contains(t, rendered(t, s, query{}), "Topic t has little room for message IDs")
+	require.Contains(t, rendered(t, s, query{}), "Topic t is close to its limit of remembered message IDs")
 }
 
 func TestDiagnosis(t *testing.T) {

@@ -1,0 +1,161 @@
+package problem
+
+import "time"
+
+// Problems with consumer groups.
+var (
+	RecordFailing = &Kind{
+		Code:      "record_failing",
+		Critical:  true,
+		After:     time.Minute,
+		OfClients: true,
+		Title:     "Group {group} is stuck at offset {offset} of partition {partition} of {topic}",
+		Advice: "Fix the handler, or give the group a dead-letter topic. " +
+			"To skip the record, run `stele group skip -group {group} -topic {topic} -partition {partition} -offset {offset}`.",
+	}
+	ConsumerHung = &Kind{
+		Code:      "consumer_hung",
+		Critical:  true,
+		OfClients: true,
+		Title:     "The handler of group {group} on node {node} has not returned from offset {offset} of partition {partition} of {topic}",
+		Advice:    "Restart that process, and make the handler return when its context ends. The record becomes a dead letter.",
+	}
+	PartitionBlocked = &Kind{
+		Code:      "partition_blocked",
+		Critical:  true,
+		OfClients: true,
+		Title:     "Group {group} cannot continue at offset {offset} of partition {partition} of {topic}",
+		Advice: "Fix the cause shown in the detail. If retention has removed the records, " +
+			"run `stele group seek -group {group} -topic {topic} -partition {partition} -to start`.",
+	}
+	GroupDeadLettering = &Kind{
+		Code:      "group_dead_lettering",
+		Critical:  true,
+		After:     10 * time.Minute,
+		OfClients: true,
+		Title:     "Group {group} on node {node} sends all records of {topic} to its dead-letter topic",
+		Advice: "Fix the cause shown in the detail. To handle the records again, move the group back with `stele group seek`. " +
+			"The problem ends with the next success, or ten minutes after the last dead letter.",
+	}
+	GroupLosingRecords = &Kind{
+		Code:  "group_losing_records",
+		After: 5 * time.Minute,
+		Title: "Group {group} has no members, and records of {topic} were removed before it read them",
+		Advice: "Start the group's consumers with `SkipRemoved`, " +
+			"or first move the group past the removed records in each affected partition, as shown in the detail. " +
+			"If the group is no longer used, run `stele group delete -group {group}`.",
+	}
+	ConsumersCrashing = &Kind{
+		Code:     "consumers_crashing",
+		Critical: true,
+		After:    10 * time.Minute,
+		Title:    "The members of group {group} keep dying or leaving at offset {offset} of partition {partition} of {topic}",
+		Advice: "Look for the cause in the consumers' logs, and fix the handler. " +
+			"The record that triggers it is at this offset or shortly after. To skip the record at this offset, " +
+			"run `stele group skip -group {group} -topic {topic} -partition {partition} -offset {offset}`.",
+	}
+	GroupNotCommitting = &Kind{
+		Code:      "group_not_committing",
+		After:     time.Hour, // as long as a handler may take
+		OfClients: true,
+		Title:     "Group {group} has members, but commits nothing in partition {partition} of {topic}",
+		Advice: "Make the loop that calls `Poll` commit the records that it has handled, or set `AutoCommit`. " +
+			"Check whether the loop ignores errors. Until it commits, a restart delivers all uncommitted records again.",
+	}
+	KafkaNotCommitting = GroupNotCommitting.variant("For Kafka consumers (listed five minutes after retention has passed their offset)",
+		"Resume or repair the consumers, and make them commit. If they keep their offsets elsewhere, accept this problem.").after(5 * time.Minute)
+)
+
+// Problems with queues and dead letters.
+var (
+	JobsWaiting = &Kind{
+		Code:  "jobs_waiting",
+		After: 5 * time.Minute,
+		Title: "No worker takes the jobs of queue {queue} of {topic}",
+		Advice: "Start a worker. If the queue is no longer used, stop the code that adds its jobs, " +
+			"and run `stele queue delete -topic {topic} -name {queue}`.",
+	}
+	RecurringJobsWaiting = JobsWaiting.variant("For a recurring job",
+		"Start a worker. If the job was removed from the code, run `stele schedule cancel -store {scheduler} -id {queue}`, "+
+			"and then `stele queue delete -topic {topic} -name {queue}`.")
+	JobsFailing = &Kind{
+		Code:     "jobs_failing",
+		Critical: true,
+		After:    10 * time.Minute,
+		Title:    "No job of queue {queue} of {topic} succeeds",
+		Advice: "Fix the cause shown in the detail. " +
+			"`stele queue jobs -topic {topic} -name {queue} -state delayed` lists the failed jobs, " +
+			"and `stele queue cancel` drops a job that can never succeed. The problem ends when a job succeeds.",
+	}
+	JobsTimingOut = JobsFailing.variant("If a job has timed out (listed after seven minutes)",
+		"Repair whatever the handler is waiting for, or raise the queue's `Timeout`. The problem ends when a job succeeds.").after(7 * time.Minute)
+	DeadLettersWaiting = &Kind{
+		Code:  "dead_letters_waiting",
+		Title: "Queue {queue} of {topic} has dead letters",
+		Advice: "Dead letters are jobs that were rejected or ran out of attempts. " +
+			"See why with `stele queue dead-letters -topic {topic} -name {queue}`. " +
+			"Then send them back to the queue with `stele queue redrive -topic {topic} -name {queue}`, " +
+			"or drop them with `stele queue discard`.",
+	}
+	DeadLettersLeft = DeadLettersWaiting.variant("If the dead letters are in the queue's former dead-letter topic",
+		"Switch the queue to its former dead-letter topic, as shown in the detail. "+
+			"Run `stele queue redrive -topic {topic} -name {queue}`, or discard the dead letters. Then switch the queue back.")
+	DeadLettersBlocked = &Kind{
+		Code:      "dead_letters_blocked",
+		Critical:  true,
+		After:     30 * time.Second,
+		OfClients: true,
+		Title:     "Failed records of {topic} cannot be written to their dead-letter topic",
+		Advice: "If the dead-letter topic is missing, create or undelete it. Otherwise, fix the cause shown in the detail. " +
+			"The records are kept until then.",
+	}
+	DeadLettersDenied = DeadLettersBlocked.variant("If a group starts without permission to write dead letters (listed at once)",
+		"Give the consumer's user the permission named in the detail.").after(0)
+)
+
+// Problems with schedules and recurring jobs.
+var (
+	ScheduledDiscarded = &Kind{
+		Code:  "scheduled_discarded",
+		Title: "Scheduled records are discarded, because topic {topic} was deleted",
+		Advice: "Restore the topic, or cancel its scheduled records with `stele schedule cancel`. " +
+			"If you create a new topic with the same name, you must schedule the records again. " +
+			"The problem ends ten minutes after the last discarded record.",
+	}
+	RecurrenceUnknown = &Kind{
+		Code:  "recurrence_unknown",
+		After: time.Minute,
+		Title: "Node {node} cannot compute when a recurring record of {topic} is next due",
+		Advice: "Give the node a time zone database, for example by importing `time/tzdata`, or cancel the recurring record. " +
+			"Until then the record waits, unless another replica knows its time zone.",
+	}
+	RecurringJobOrphaned = &Kind{
+		Code:  "recurring_job_orphaned",
+		After: time.Minute,
+		Title: "Recurring job {job} is still scheduled, but {topic} has no queue",
+		Advice: "Start the program that defines the job. " +
+			"If the job was removed from the code, run `stele schedule cancel -store {scheduler} -id {queue}`.",
+	}
+	RecurringJobFailing = &Kind{
+		Code:      "recurring_job_failing",
+		After:     5 * time.Minute,
+		OfClients: true,
+		Title:     "Recurring job {job} keeps failing",
+		Advice: "Fix the cause shown in the detail, or raise the job's timeout. The problem ends when a run succeeds. " +
+			"To try now, run `stele recurring run -name {job}`.",
+	}
+	RecurringJobHung = &Kind{
+		Code:      "recurring_job_hung",
+		Critical:  true,
+		After:     time.Minute,
+		OfClients: true,
+		Title:     "A run of recurring job {job} on node {node} does not end, and blocks the next run",
+		Advice:    "Restart that node, and make the handler return when its context ends.",
+	}
+	RecurringRuleOdd = &Kind{
+		Code:  "recurring_rule_odd",
+		Title: "A recurring record of {topic} does not repeat as its rule suggests",
+		Advice: "Make the change proposed in the detail, either in the program that schedules the record, " +
+			"or with `stele schedule add` and `stele schedule cancel`.",
+	}
+)
