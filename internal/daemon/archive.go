@@ -23,11 +23,12 @@ type ArchiveFlags struct {
 
 // define defines the flags. The returned function checks them after parsing, and sets Store.
 func (a *ArchiveFlags) define(f *flag.FlagSet) func() error {
-	location := f.String("archive", "", "back up continuously to this `location`, equal on all nodes: a shared directory, or a bucket's URL")
-	cmdline.DurationVar(f, &a.config.Every, "archive-every", 10*time.Second, "interval between the points of -archive")
+	location := f.String("archive", "",
+		"back up continuously to this `location`, the same on all nodes: a shared directory, or a bucket's URL")
+	cmdline.DurationVar(f, &a.config.Every, "archive-every", 10*time.Second, "interval between the restore points of -archive")
 	cmdline.DurationVar(f, &a.config.Keep, "archive-keep", 7*24*time.Hour, "how far back -archive can be restored")
 	f.StringVar(&a.config.Exclude, "archive-exclude", "",
-		"expendable `topics` that -archive leaves out, separated by commas; a final * matches any rest")
+		"expendable `topics` that -archive leaves out, separated by commas; a trailing * matches any suffix")
 	restore := a.Restore.define(f)
 	defaults := a.config
 	return func() (err error) {

@@ -56,29 +56,38 @@ type Flags struct {
 // name and completes n. It returns a *cmdline.UsageError for an invalid command line.
 func (n *Flags) Define(f *flag.FlagSet) (finish func() error) {
 	c := &n.Config
-	f.StringVar(&c.Name, "name", c.Name, "`name` of this node: one of -peers, or with -join its own (default the machine's)")
-	f.StringVar(&c.Cluster, "cluster", c.Cluster, "`name` of the cluster: nodes of another one are refused")
+	f.StringVar(&c.Name, "name", c.Name,
+		"`name` of this node: a name in -peers, or with -join any unique name (default with -join: the machine's name)")
+	f.StringVar(&c.Cluster, "cluster", c.Cluster, "`name` of the cluster; nodes with a different cluster name are refused")
 	f.StringVar(&c.Dir, "dir", c.Dir, "data `directory` of this node (default "+n.DataRoot+"/NAME)")
-	f.StringVar(&c.Listen, "listen", c.Listen, "`address` to listen on for the other nodes (default that in -peers, or -advertise)")
-	f.StringVar(&n.HTTP, "http", n.HTTP, "`address` of the HTTP API (default that after @ in -peers; with -join "+joinHTTP+")")
+	f.StringVar(&c.Listen, "listen", c.Listen,
+		"`address` to listen on for the other nodes (default: this node's address in -peers, or -advertise)")
+	f.StringVar(&n.HTTP, "http", n.HTTP, "`address` of the HTTP API (default: the address after @ in -peers; with -join, "+joinHTTP+")")
 	f.StringVar(&c.Advertise, "advertise", c.Advertise,
-		"`address` at which the others reach this node (default that in -peers; with -join -listen, or the machine's)")
+		"`address` at which other nodes reach this node (default: its address in -peers; "+
+			"with -join, the -listen address or the machine's address)")
 	join := f.String("join", strings.Join(c.Join, ","),
-		"`addresses` of nodes of a running cluster, not of their HTTP APIs, to become a member there: addr,...; a DNS name may list many")
-	f.BoolVar(&c.Observer, "observer", c.Observer, "hold partitions, and never vote on the metadata: for a node that joins")
+		"join the cluster at these comma-separated node `addresses` (not HTTP addresses); a DNS name may resolve to several nodes")
+	f.BoolVar(&c.Observer, "observer", c.Observer, "join as an observer, which holds partitions but never votes on the metadata")
 	f.BoolVar(&c.Disposable, "disposable", c.Disposable,
-		"the disk may vanish with the process, so a stop first hands over the replicas and the vote; requires -stop-wait")
-	f.Uint64Var(&c.MaxVersion, "max-version", c.MaxVersion, "highest cluster `version` to allow, so that a rollback stays possible; 0: newest")
-	f.StringVar(&n.Peers, "peers", n.Peers, "all initial `members`, this one too, equal on all: name=addr[@http-addr],...\n")
+		"declare that the disk may be lost when the process ends, "+
+			"so the node moves its replicas and its vote to other nodes before it stops; requires -stop-wait")
+	f.Uint64Var(&c.MaxVersion, "max-version", c.MaxVersion,
+		"highest cluster `version` to allow, so that a rollback stays possible; 0 allows the newest")
+	f.StringVar(&n.Peers, "peers", n.Peers,
+		"all initial `members`, including this node, the same on all nodes: name=addr[@http-addr],...\n")
 
 	level := f.String("log", n.Level.String(), "`level` of the log: debug, info, warn or error")
-	f.BoolVar(&c.TrustClock, "trust-clock", c.TrustClock, "count a single node's downtime at once: for a container whose host keeps the time")
+	f.BoolVar(&c.TrustClock, "trust-clock", c.TrustClock,
+		"assume that the clock is correct at startup, so that a single node's downtime counts towards TTLs and retention at once; "+
+			"for containers on a host with a synchronized clock")
 	f.BoolVar(&n.Audit, "audit", n.Audit, "log who changes or reads data through the API, at level info")
 	cmdline.DurationVar(f, &c.DeleteGrace, "delete-grace", c.DeleteGrace,
-		"how long a topic that is deleted through this node can be undeleted, unless delete -grace says otherwise; 0: it cannot")
+		"how long a topic that is deleted through this node can be undeleted, unless delete -grace says otherwise; "+
+			"0 makes deletion permanent")
 	cmdline.DurationVar(f, &c.EraseWithin, "erase-within", c.EraseWithin,
-		"how soon deleted and expired data leaves this node's files, equal on all; 0: no limit")
-	f.Func("accept-problems", "`problems` that do not count for health or the alert, with spaces between them, "+
+		"time within which deleted and expired data is erased from disk, the same on all nodes; 0 means no limit")
+	f.Func("accept-problems", "space-separated `problems` that should not fail the health command or raise an alert, "+
 		"such as jobs_waiting,topic=reports,queue=nightly", func(list string) error {
 		c.AcceptedProblems = slices.Concat(c.AcceptedProblems, strings.Fields(list))
 		return nil
@@ -89,16 +98,16 @@ func (n *Flags) Define(f *flag.FlagSet) (finish func() error) {
 		"how long a node is dead before its replicas are rebuilt elsewhere; if unset, 20s for a disposable node; negative disables it")
 	c.RebuildAfter = rebuildAfter // the default is only for the help: as a setting, it would also hold for disposable nodes
 	cmdline.BytesVar(f, &c.CopyRate, "copy-rate",
-		"`bytes` per second that this node sends, and that it receives, to move and repair replicas; 0: 64MiB")
+		"maximum `bytes` per second, in each direction, for moving and repairing replicas; 0 means 64MiB")
 	cmdline.DurationVar(f, &n.StopTimeout, "stop-timeout", cmp.Or(n.StopTimeout, 10*time.Second),
 		"how long a clean stop may take before it becomes an abort")
 	cmdline.DurationVar(f, &n.StopWait, "stop-wait", n.StopWait,
-		"how long to go on serving after a signal while a stop would cost a majority, "+
-			"or with -disposable to hand over; a second signal ends the wait")
+		"after a stop signal, how long to keep serving until the node can stop without the loss of a majority, "+
+			"or with -disposable until its replicas have moved; a second signal ends the wait")
 	cmdline.DurationVar(f, &n.StopDelay, "stop-delay", n.StopDelay,
-		"how long to go on serving after a signal while /ready fails, until a load balancer has noticed; it precedes -stop-wait")
+		"how long to keep serving after a stop signal while /ready fails, so that load balancers notice; -stop-wait starts afterwards")
 	f.IntVar(&c.MemoryPercent, "memory-percent", c.MemoryPercent,
-		"memory budget as a `percentage` of the container's limit or GOMEMLIMIT; 0: 512 MiB")
+		"memory budget as a `percentage` of the container's limit or GOMEMLIMIT; 0 means a fixed 512 MiB")
 
 	defineRequireJSON(f, c)
 	n.kafka.define(f)

@@ -26,7 +26,7 @@ func (k *kafkaFlags) define(f *flag.FlagSet) {
 	f.StringVar(&k.addr, "kafka", "",
 		"`address` to serve Kafka clients on, with the API's certificate; the users of -keyring-file log in with SASL/PLAIN")
 	f.StringVar(&k.advertise, "kafka-advertise", "",
-		"`address` at which Kafka clients reach this node (default -kafka, with the node's host for a wildcard)")
+		"`address` at which Kafka clients reach this node (default: -kafka, with a wildcard host replaced by the node's host)")
 }
 
 func (k *kafkaFlags) check() error {

@@ -33,15 +33,16 @@ func (r *RestoreFlags) Given() bool { return len(r.Files) > 0 || r.store != nil 
 func (r *RestoreFlags) define(f *flag.FlagSet) func(own archive.Store) error {
 	files := f.String("restore", "", "backup `files` that a new cluster is restored from, the full one first: path,...")
 	point := f.String("restore-archive", "",
-		"the `point` of -archive that a new cluster is restored from: auto, which is the latest if there is one; "+
-			"or latest, a number, or the last before a time such as 2030-01-02T15:04:05Z, which HISTORY@ may precede")
-	from := f.String("restore-from", "", "`location` of the archive for -restore-archive, if it is not that of -archive")
+		"restore a new cluster from this `point` of -archive: auto (the latest point, if there is any), "+
+			"latest, a point's number, or a time such as 2030-01-02T15:04:05Z for the last point before it; "+
+			"prefix HISTORY@ to choose a history, except with auto")
+	from := f.String("restore-from", "", "`location` of the archive for -restore-archive, if it differs from -archive")
 	f.StringVar(&r.query.Discard, "restore-discard", "",
-		"`histories` of the archive whose newer data a restore may give up, as its refusal names them")
-	replicas := f.Uint("restore-replicas", 0, "`number` of replicas that a restore gives every topic; 0: as many as it had")
+		"`histories` of the archive whose newer data a restore may discard; a refused restore names them in its error")
+	replicas := f.Uint("restore-replicas", 0, "`number` of replicas that a restore gives every topic; 0 keeps the number in the backup")
 	f.BoolVar(&r.config.NoRetention, "restore-no-retention", false,
 		"restore topics without their retention limits, so that old records do not expire at once")
-	f.BoolVar(&r.wait, "restore-wait", false, "after a restore, get ready only once -archive has a first point of the new cluster")
+	f.BoolVar(&r.wait, "restore-wait", false, "after a restore, become ready only once -archive has a restore point of the new cluster")
 
 	return func(own archive.Store) error {
 		r.Files = cmdline.Split(*files)

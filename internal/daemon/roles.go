@@ -31,7 +31,7 @@ func (n *Flags) defineRoles(f *flag.FlagSet) func() error {
 	keyring := cmdline.FileFlag(f, "keyring-file",
 		"`file` with lines of USER SECRET, instead of -secret-file; the user "+membersUser+" has the members' secrets, newest first")
 	rules := cmdline.FileFlag(f, "rules-file",
-		"`file` with lines of USERS NAMES OPERATIONS: all that clients, Kafka clients and the API may do")
+		"`file` of access rules for clients, Kafka clients and the API, with lines of USERS NAMES OPERATIONS; anything else is denied")
 
 	f.IntVar(&c.UserLimits.Connections, "user-connections", c.UserLimits.Connections,
 		"`number` of connections that one user's clients may have to this node (default 10000)")

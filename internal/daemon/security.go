@@ -29,11 +29,11 @@ type securityFiles struct {
 func (n *Flags) defineSecurity(f *flag.FlagSet) func() error {
 	s := &securityFiles{
 		dir: cmdline.FileFlag(f, "cert-dir",
-			"this member's `directory` from the command cert: mutual TLS, clients' certificates, HTTPS and the API's token"),
+			"this member's `directory` made by the cert command; sets up mutual TLS, client certificates, HTTPS and the API token"),
 		cert:     cmdline.FileFlag(f, "tls-cert", "PEM `file` with the certificate for mutual TLS between nodes; its DNS names include -name"),
 		key:      cmdline.FileFlag(f, "tls-key", "PEM `file` with the key of -tls-cert"),
 		ca:       cmdline.FileFlag(f, "tls-ca", "PEM `file` with the authorities that sign the nodes' certificates"),
-		secret:   cmdline.FileFlag(f, "secret-file", "`file` with a secret, equal on all nodes, that a connecting node must prove"),
+		secret:   cmdline.FileFlag(f, "secret-file", "`file` with a secret, the same on all nodes, that a node must know to connect"),
 		httpCert: cmdline.FileFlag(f, "http-cert", "PEM `file` with a certificate; serves the API over HTTPS"),
 		httpKey:  cmdline.FileFlag(f, "http-key", "PEM `file` with the key of -http-cert"),
 		token:    cmdline.FileFlag(f, "api-token-file", "`file` with the bearer token that the API requires, except for /ready and /in-sync"),

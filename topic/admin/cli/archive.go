@@ -18,24 +18,25 @@ import (
 func runArchive(ctx context.Context, args []string, con console) error {
 	return runSteps(ctx, args, con, "archive", append(generated("archive"), []command{
 		{"init", "-store S -cluster NAME", "label a new store, once, for -restore-archive auto", runInitArchive},
-		{"histories", "-store S", "list the histories in a store", runHistories},
-		{"points", "-store S [-n N]", "list the newest points of a history", runPoints},
+		{"histories", "-store S", "list the histories in an archive; a history is one cluster's series of restore points", runHistories},
+		{"points", "-store S [-n N]", "list the newest restore points of a history", runPoints},
 		{"verify", "-store S", "read and check a whole history", runVerifyArchive},
 		{"read", "-store S -topic T [-point P]", "print the archived records of a topic", runReadArchive},
-		{"restore", "-store S [-point P] [-rename ...]", "create topics as they were at a point", runRestoreArchive},
+		{"restore", "-store S [-point P] [-rename ...]", "create topics as they were at a restore point", runRestoreArchive},
 	}...))
 }
 
 const (
 	storeUsage   = "`location` of the archive: a directory or, if the command includes cloud stores, a bucket's URL"
 	historyUsage = "`name` of the history (default: the current one)"
-	pointUsage   = "the `point`: latest, a number, or the last before a time such as 2030-01-02T15:04:05Z; HISTORY@ may precede it"
+	pointUsage   = "restore `point`: latest, a point's number, " +
+		"or a time such as 2030-01-02T15:04:05Z for the last point before it; prefix HISTORY@ to choose a history"
 )
 
 // withStore is ask for a command that needs a store and no cluster.
 func (f *flags) withStore(ctx context.Context, args []string, do func(archive.Store) error) error {
 	location := f.String("store", "", storeUsage)
-	f.Bool("json", false, "print JSON, and end standard error with any error as JSON")
+	f.Bool("json", false, "print JSON; after a failure, the last line of standard error is the error as JSON")
 	if err := f.parse(args, false); err != nil {
 		return err
 	}
@@ -85,10 +86,12 @@ type history struct {
 func timeOf(p point) string { return p.Time.UTC().Format("2006-01-02T15:04:05.000Z") }
 
 const initArchiveAbout = `
-Init labels a store as that of a cluster. With -restore-archive auto, a new
-cluster starts empty only at a store that has its label. Run it once, as the user
-of the nodes, and never from a start script: it cannot tell a new store from a
-mistyped one. A directory must exist. It needs no cluster.
+Init labels an archive location as belonging to a cluster. With -restore-archive auto, a new
+cluster starts empty only if the location has its label.
+
+Run this command once, as the user that runs the nodes. Never run it from a start script,
+because it cannot tell a new location from a mistyped one. If the location is a directory,
+it must already exist. The command needs no running cluster.
 `
 
 func runInitArchive(ctx context.Context, args []string, con console) error {
@@ -107,7 +110,9 @@ func runInitArchive(ctx context.Context, args []string, con console) error {
 }
 
 func runHistories(ctx context.Context, args []string, con console) error {
-	f := newFlags("archive histories", "Histories lists the histories in a store, oldest first. It needs no cluster.", con)
+	f := newFlags("archive histories",
+		"Histories lists the histories in an archive, oldest first. A history is one cluster's series of restore points. "+
+			"The command needs no running cluster.", con)
 	clusters := f.Bool("clusters", false, "add the column CLUSTER, with the name of each history's cluster; -json always has it")
 
 	return f.withStore(ctx, args, func(store archive.Store) error {
@@ -141,7 +146,8 @@ func runHistories(ctx context.Context, args []string, con console) error {
 }
 
 func runPoints(ctx context.Context, args []string, con console) error {
-	f := newFlags("archive points", "Points lists the points of a history, newest first. It needs no cluster.", con)
+	f := newFlags("archive points",
+		"Points lists the points in time that can be restored, newest first. It needs no running cluster.", con)
 	name := f.String("history", "", historyUsage)
 	n := f.Uint("n", 20, "`number` of points; 0 for all")
 
@@ -168,7 +174,8 @@ func runPoints(ctx context.Context, args []string, con console) error {
 }
 
 func runVerifyArchive(ctx context.Context, args []string, con console) error {
-	f := newFlags("archive verify", "Verify reads every point and full backup in a store, and checks them. It needs no cluster.", con)
+	f := newFlags("archive verify",
+		"Verify reads and checks every restore point and full backup in an archive. It needs no running cluster.", con)
 	only := f.String("history", "", "`name` of the history (default all)")
 
 	return f.withStore(ctx, args, func(store archive.Store) (err error) {
@@ -207,9 +214,9 @@ func historiesOf(ctx context.Context, store archive.Store) ([]archive.History, e
 }
 
 const readArchiveAbout = `
-Read prints a topic's values up to a point, in the order of each partition. It
-includes those that were deleted since the last full backup before the point.
-It needs no cluster.
+Read prints a topic's archived values up to a restore point, in order within each partition.
+The output includes records that were deleted between the preceding full backup and that
+point. The command needs no running cluster.
 `
 
 func runReadArchive(ctx context.Context, args []string, con console) error {
@@ -241,10 +248,10 @@ func runReadArchive(ctx context.Context, args []string, con console) error {
 }
 
 const restoreArchiveAbout = `
-Restore creates topics in a running cluster as they were at a point, with the
-same offsets. This command reads the store, so the nodes need no access to it.
-No topic is visible until all are complete, so a failed restore can be repeated.
--timeout bounds only the search for a node.
+Restore creates topics in a running cluster as they were at a restore point, with the same
+offsets. This command reads the archive itself, so the nodes need no access to it. No topic
+is visible until all topics are complete, so you can repeat a failed restore. -timeout
+limits only the time to find a node.
 `
 
 func runRestoreArchive(ctx context.Context, args []string, con console) error {

@@ -31,7 +31,7 @@ synced. -timeout bounds only the search for a node.
 func runBackup(ctx context.Context, args []string, con console) error {
 	f := newFlags("backup", backupAbout, con)
 	out := f.String("out", "", "backup `file` to create")
-	since := f.String("since", "", "backup `file` to continue (default: a full backup)")
+	since := f.String("since", "", "earlier backup `file` on which to base an incremental backup (default: a full backup)")
 	query := f.params(operation("backup"))
 
 	return f.ask(args, func() string { return missing("-out", *out == "") }, func(c *client.Client) error {

@@ -17,16 +17,22 @@ import (
 )
 
 const certAbout = `
-Cert keeps the certificates of one cluster in a directory. Its steps:
+Cert manages the certificates of one cluster in a directory:
 
-  {cli} cert init -members a,b,c [-hosts H,...]   create the authorities, the API's token and the members
-  {cli} cert add -members d | -clients mailer     add members or clients, or -hosts to members
-  {cli} cert renew [-token]                       extend all certificates; old and new ones work together
-  {cli} cert list                                 show their names and ends
+  {cli} cert init -members a,b,c [-hosts H,...]
+      create the certificate authorities, the API token and the members' certificates
+  {cli} cert add -members d | -clients mailer
+      add members or clients; with -hosts, add host names to members
+  {cli} cert renew [-token]
+      renew all certificates; old and new certificates work together
+  {cli} cert list
+      list the certificates and when they expire
 
-Copy members/NAME to each member and start it with -cert-dir. Copy clients/NAME to a worker.
-Give this command -cert-dir with operator. Keep authorities off the nodes. Members and clients
-notice new files without a restart. Every step can be repeated.
+Copy the subdirectory members/NAME to each member, and pass it to the node with -cert-dir.
+Copy clients/NAME to each client. To run commands against the cluster, pass the subdirectory
+"operator" with -cert-dir. Never copy the subdirectory "authorities" to a node.
+
+Members and clients load new files without a restart. Every step is safe to repeat.
 `
 
 func runCert(ctx context.Context, args []string, io console) error {
@@ -56,7 +62,7 @@ func runCertStep(step string, args []string, io console) error {
 	}
 	if step != "list" {
 		cmdline.DurationVar(f.FlagSet, &change.Valid, "valid", change.Valid,
-			"how long new certificates last; unless it is given, none ends sooner than the one that it replaces")
+			"how long new certificates are valid; without this flag, a certificate never expires before the one that it replaces")
 	}
 	if err := f.parse(args, false); err != nil {
 		return err
@@ -110,7 +116,7 @@ type certFlags struct {
 
 func (c *certFlags) define(f *flags) {
 	f.StringVar(&c.members, "members", "", "`names` of members: name,...")
-	f.StringVar(&c.clients, "clients", "", "`names` of clients' users: name,...")
+	f.StringVar(&c.clients, "clients", "", "user `names` of clients: name,...")
 	f.StringVar(&c.hosts, "hosts", "", "further host `names` and IP addresses at which the API and the Kafka listener of -members are reached")
 	f.BoolVar(&c.shared, "shared", false, "make one certificate for all of -members, in members/shared, as for a Kubernetes Secret")
 }

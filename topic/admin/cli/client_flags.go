@@ -17,10 +17,11 @@ import (
 
 // clientFlags adds the flags that all clients have.
 func clientFlags(f *flags) (finish func() (*client.Client, error)) {
-	addrs := f.String("http", f.io.http, "HTTP `addresses` of nodes, as host:port[/prefix],...: if one cannot serve the next one is asked\n")
-	timeout := f.Duration("timeout", 30*time.Second, "how long to try")
+	addrs := f.String("http", f.io.http,
+		"HTTP `addresses` of nodes, as host:port[/prefix],...; if a node is unavailable, the next is tried\n")
+	timeout := f.Duration("timeout", 30*time.Second, "how long to keep trying before the command fails")
 	if f.Lookup("json") == nil {
-		f.Bool("json", false, "print JSON, and end standard error with any error as JSON")
+		f.Bool("json", false, "print JSON; after a failure, the last line of standard error is the error as JSON")
 	}
 	secure := clientSecurityFlags(f)
 
@@ -113,7 +114,7 @@ func clientSecurityFlags(f *flags) func() (client.Credentials, []string, error) 
 	ca := cmdline.FileFlag(f.FlagSet, "http-ca", "connect over HTTPS, trusting the authorities in this PEM `file`")
 	token := cmdline.FileFlag(f.FlagSet, "api-token-file", "`file` with the API's bearer token")
 	dir := cmdline.FileFlag(f.FlagSet, "cert-dir",
-		"the operator's or a member's `directory` from the command cert, for -http-ca and -api-token-file ["+certDirVariable+"]")
+		"operator or member `directory` made by the cert command; supplies -http-ca and -api-token-file ["+certDirVariable+"]")
 
 	return func() (c client.Credentials, args []string, err error) {
 		dir.Path = cmp.Or(dir.Path, os.Getenv(certDirVariable))

@@ -43,6 +43,7 @@ type console struct {
 	json              *bool       // set by -json
 	target            *target     // set once the flags of a client are parsed
 	words             *vocabulary // set while completion asks for help
+	usage             string      // the command with its main arguments; empty if its help needs no such line
 }
 
 // named puts the program's name into a help text or message, and directs its commands to this run's cluster.
@@ -50,7 +51,7 @@ func (c console) named(text string) string {
 	return strings.ReplaceAll(c.target.addToAdvice(text), "{cli}", c.name)
 }
 
-// command is one sub-command. It parses its arguments itself.
+// command is one sub-command. It parses its arguments itself. args is empty if it needs none, or if its help text shows them.
 type command struct {
 	name, args, about string
 	run               func(ctx context.Context, args []string, io console) error
@@ -58,41 +59,42 @@ type command struct {
 
 func commands() []command {
 	all := append(generated(""), []command{
-		family("lease", "show and break leases"), family("schedule", "manage scheduled and recurring records"),
+		family("lease",
+			"show who holds leases (distributed locks), and revoke them"), family("schedule", "manage scheduled and recurring records"),
 		family("recurring", "show and run a service's recurring jobs"),
 		{"node", "-name NAME [-peers ...]", "run one node of a cluster, until SIGTERM or Ctrl-C", runNode},
 		{"join", "-name NAME -join ADDR,...", "run a node that joins a running cluster", runJoin},
 		{"create", "-topic T [-partitions N]", "create a topic", runCreate},
 		{"resize", "-topic T -partitions N | -replicas N", "add partitions or change the replica count", runResize},
-		{"retain", "-topic T [-keep-age D] [-keep-bytes N]", "change what a topic keeps", runRetain},
+		{"retain", "-topic T [-keep-age D] [-keep-bytes N]", "set how long a topic keeps records, and how many bytes", runRetain},
 		{"delete", "-topic T [-grace D]", "delete a topic", runDelete},
-		{"produce", "-topic T", "append the lines of standard input", runProduce},
-		{"put", "-topic T -key K -value V|-delete", "append one keyed record, optionally at a given offset only", runPut},
-		{"consume", "-topic T [-from X] [-follow]", "print records", runConsume},
-		{"queue", "ACTION -topic T -name Q", "manage and consume work queues, and redrive dead letters", runQueue},
-		{"scan", "-topic T [-cursor C]", "print a whole topic, resumably", runScan},
-		{"group", "consume|transform|list|describe|...", "use and manage consumer groups", runGroup},
+		{"produce", "-topic T", "append each line of standard input as a record", runProduce},
+		{"put", "-topic T -key K -value V|-delete", "append one record with a key, optionally only at an expected offset", runPut},
+		{"consume", "-topic T [-from X] [-follow]", "print a topic's records, and optionally wait for new ones", runConsume},
+		{"queue", "", "manage and consume work queues, and retry failed jobs", runQueue},
+		{"scan", "-topic T [-cursor C]", "print a whole topic, or continue an earlier scan", runScan},
+		{"group", "", "use and manage consumer groups", runGroup},
 		{"transact", "-record T[:KEY]=VALUE...", "write to several topics atomically", runTransact},
-		{"accept", "-record T[:KEY]=VALUE...", "store records on one node, for delivery", runAccept},
+		{"accept", "-record T[:KEY]=VALUE...", "store records on one node, which delivers them to their topic later", runAccept},
 		{"backup", "-out FILE [-since FILE]", "write a full or incremental backup file", runBackup},
-		{"archive", "status|points|verify|read|restore|...",
-			"watch the archive (the continuous backup), and restore to a point in time", runArchive},
-		{"restore", "FILE...", "create the topics that backup files hold", runRestore},
-		{"status", "", "who leads what, and who is behind", runStatus},
-		{"health", "", "what is wrong, and what to do", runHealth},
-		{"members", "", "who is in the cluster, and how it is", runMembers},
-		{"decommission", "-name NAME [-plan|-wait|...]", "take a node out of the cluster", runDecommission},
-		{"cert", "init|add|renew|list", "create and renew the certificates of a cluster", runCert},
-		{"rules", "check|can -rules-file FILE", "find the mistakes in a rules file, and say whether a user may do something", runRules},
-		{"can-stop", "-name NAME", "say whether a node can stop now without an outage", runCanStop},
-		{"transfer", "-to NAME [-topic T]", "have another node lead a partition, or the metadata", runTransfer},
-		{"forget", "-replica N", "take out a replica of the metadata that no member is", runForget},
+		{"archive", "", "manage the continuous backup, and restore topics to a point in time", runArchive},
+		{"restore", "", "restore topics from backup files", runRestore},
+		{"status", "", "show each partition's leader, and how far its replicas lag", runStatus},
+		{"health", "", "list the cluster's problems, and what to do about them", runHealth},
+		{"members", "", "list the members and their health", runMembers},
+		{"decommission", "-name NAME [-plan|-wait|...]", "permanently remove a node from the cluster", runDecommission},
+		{"cert", "", "create and renew the certificates of a cluster", runCert},
+		{"rules", "", "check a file of access rules, or test what a user may do", runRules},
+		{"can-stop", "-name NAME", "check whether a node can stop now without an outage", runCanStop},
+		{"transfer", "-to NAME [-topic T]", "make another node the leader of a partition or of the metadata", runTransfer},
+		{"forget", "-replica N", "remove a leftover metadata replica", runForget},
 		{"inspect", "DIR...", "read the directories of stopped nodes, verify and compare them", runInspect},
-		{"quarantine", "list|show|restore|reclaim|adopt ...", "what nodes have set aside: list, look, restore, give up", runQuarantine},
-		{"kv", "list|get|put|delete ...", "read, write and delete keys", runKV},
-		{"version", "", "show with which Stele this program was built", runVersion},
-		{"completion", "bash|zsh|fish", "print a script that completes commands and flags", runCompletion},
-		{"recover", "-dirs DIR,... [-yes] | STEP ...", "make a cluster again whose majority is lost", runRecover},
+		{"quarantine", "",
+			"list, restore or delete data that nodes keep but no longer serve", runQuarantine},
+		{"kv", "", "read, write and delete the keys of a key-value store", runKV},
+		{"version", "", "show the release of Stele that this program was built from", runVersion},
+		{"completion", "", "print a script that completes commands and flags", runCompletion},
+		{"recover", "-dirs DIR,... [-yes] | STEP ...", "rebuild a cluster that has permanently lost a majority of its nodes", runRecover},
 	}...)
 
 	slices.SortFunc(all, func(a, b command) int { return cmp.Compare(a.name, b.name) })
@@ -164,6 +166,9 @@ func run(ctx context.Context, args []string, io console) int {
 
 	io.json = new(bool)
 	io.target = new(target)
+	if all[i].args != "" {
+		io.usage = all[i].name + " " + all[i].args
+	}
 	err := all[i].run(ctx, args[1:], io)
 
 	code := cmdline.ExitCode(err)
@@ -206,10 +211,4 @@ func errorOf(err error, io console) api.AnswerError {
 		e.Code = "problems"
 	}
 	return e
-}
-
-func usage(io console) {
-	fmt.Fprintf(io.err, "%s operates a Stele cluster through the admin API of its nodes, or runs a node.\n\nUsage:\n\n", io.name)
-	fmt.Fprint(io.err, synopsis(io.name, commands()))
-	fmt.Fprintf(io.err, "\n`%s COMMAND -h` explains the flags of a command.\n", io.name)
 }

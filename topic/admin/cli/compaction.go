@@ -22,7 +22,7 @@ func runPut(ctx context.Context, args []string, io console) error {
 	topic := f.String("topic", "", "`name` of the topic")
 	key := f.String("key", "", "the record's `key`")
 	value := f.String("value", "", "the record's `value`")
-	tombstone := f.Bool("delete", false, "write a tombstone instead of a value")
+	tombstone := f.Bool("delete", false, "write a tombstone, which marks the key as deleted, instead of a value")
 	next := f.Int64("if-next", 0, "append only if this is the partition's next `offset`")
 
 	return f.ask(args, func() string {

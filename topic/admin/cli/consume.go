@@ -22,12 +22,13 @@ import (
 )
 
 const consumeAbout = `
-Consume prints the values of records, a line each, up to all that was
-acknowledged before it began; with -follow it then waits for more. Without
--partition it reads all of them: one after the other, or with -follow side by
-side. If its node goes away it goes on at the next one, where it was. A partition
-that cannot be read is named, and the others are read all the same: then the exit
-status is 1.
+Consume prints the value of each record on its own line. It stops after the last record that
+was acknowledged before the command started. With -follow, it keeps waiting for new records.
+
+Without -partition, it reads all partitions: one after another, or concurrently with
+-follow. If a node fails, the command continues from the same offset on the next node. If a
+partition cannot be read, the command names that partition, reads the others, and exits with
+status 1.
 `
 
 // consuming is a run of consume.
@@ -51,11 +52,11 @@ func runConsume(ctx context.Context, args []string, io console) error {
 	f := newFlags("consume", consumeAbout, io)
 	c := consuming{out: bufio.NewWriterSize(io.out, 64<<10), errs: io.err, name: io.name}
 	f.StringVar(&c.topic, "topic", "", "`name` of the topic")
-	partition := f.Int64("partition", -1, "`number` of the partition; -1: all")
+	partition := f.Int64("partition", -1, "`number` of the partition; -1 reads all partitions")
 	f.StringVar(&c.from, "from", "start",
 		"where to begin in each partition: start, end, an `offset`, -N for the last N, an RFC 3339 time, or a time such as '1h ago'")
-	f.BoolVar(&c.follow, "follow", false, "wait for more at the end")
-	n := f.Int64("n", 0, "print at most so many records; 0: all")
+	f.BoolVar(&c.follow, "follow", false, "keep waiting for new records after the last one")
+	n := f.Int64("n", 0, "maximum number of records to print; 0 prints all")
 	f.BoolVar(&c.json, "json", false, "print JSON objects with partition, offset, timestamp, key and value")
 
 	return f.ask(args, func() string {

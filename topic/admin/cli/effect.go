@@ -29,7 +29,7 @@ var errDryRun = cmdline.Exit(cmdline.ExitOK, "dry run")
 // destructive defines the flags of a command whose operation declares an effect.
 func (f *flags) destructive() {
 	f.Bool("dry-run", false, "show the effect, and change nothing")
-	f.Bool("yes", false, "do not ask, although "+confirmVariable+" is set")
+	f.Bool("yes", false, "skip the confirmation that is required when "+confirmVariable+" is set")
 }
 
 // isTrue reports whether a boolean flag exists and is set.

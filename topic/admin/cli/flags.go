@@ -29,9 +29,13 @@ func newFlags(name, about string, out console) *flags {
 		f.SetOutput(&list)
 		f.PrintDefaults()
 		f.SetOutput(io.Discard)
-		fmt.Fprintln(out.err, out.named(strings.TrimSpace(about)))
+
+		if isStep := strings.Contains(name, " "); out.usage != "" && !isStep {
+			fmt.Fprintf(out.err, "Usage: %s %s\n\n", out.name, out.usage)
+		}
+		fmt.Fprintln(out.err, wrapHelp(out.named(strings.TrimSpace(about))))
 		if list.Len() > 0 {
-			fmt.Fprintf(out.err, "\nFlags of `%s %s`:\n\n%s", out.name, name, &list)
+			fmt.Fprintf(out.err, "\nFlags of `%s %s`:\n\n%s", out.name, name, wrapHelp(list.String()))
 		}
 	}
 	return f

@@ -44,7 +44,7 @@ func generated(parent string) (all []command) {
 // family returns a command whose steps are all generated.
 func family(name, about string) command {
 	steps := generated(name)
-	return command{name, strings.Join(namesOf(steps), "|") + " ...", about, func(ctx context.Context, args []string, io console) error {
+	return command{name, "", about, func(ctx context.Context, args []string, io console) error {
 		return runSteps(ctx, args, io, name, steps)
 	}}
 }
@@ -62,15 +62,6 @@ func namesOf(commands []command) (names []string) {
 		names = append(names, c.name)
 	}
 	return names
-}
-
-// synopsis has a line for each command.
-func synopsis(prefix string, commands []command) string {
-	var text strings.Builder
-	for _, c := range commands {
-		fmt.Fprintf(&text, "  %s %-44s %s\n", prefix, c.name+" "+c.args, c.about)
-	}
-	return text.String()
 }
 
 // operation returns the declaration with a name.
@@ -113,7 +104,7 @@ func (f *flags) params(o *server.Op) func() url.Values {
 // runOp runs the command that an operation declares: it defines a flag for each parameter, calls a
 // node and prints the response.
 func runOp(ctx context.Context, o *server.Op, args []string, io console) error {
-	f := newFlags(o.Command, strings.ToUpper(o.Summary[:1])+o.Summary[1:]+".\n"+o.About, io)
+	f := newFlags(o.Command, strings.ToUpper(o.Summary[:1])+o.Summary[1:]+".\n"+strings.ReplaceAll(o.About, "\n", " "), io)
 	var given func() url.Values
 	if slices.Contains(nodeChecked, o.Command) {
 		given = f.uncheckedParams(o, args)

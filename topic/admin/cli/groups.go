@@ -14,8 +14,8 @@ import (
 
 func runGroup(ctx context.Context, args []string, io console) error {
 	steps := append([]command{
-		{"consume", "-group G -topic T [-n N]", "print records as a member", runGroupConsume},
-		{"transform", "-group G -topic T -to T,...", "copy records exactly once as a member", runGroupTransform},
+		{"consume", "-group G -topic T [-n N]", "join a group, and print the records that it receives", runGroupConsume},
+		{"transform", "-group G -topic T -to T,...", "join a group, and copy each record to other topics exactly once", runGroupTransform},
 	}, generated("group")...)
 	return runSteps(ctx, args, io, "group", steps)
 }
@@ -29,15 +29,15 @@ func (f *flags) askGroup(args []string, wrong func() string, do func(c *client.C
 }
 
 const groupConsumeAbout = `
-Consume has a node join a group, and prints the values that it receives until it
-is interrupted or the node stops. The node commits records once it has sent them,
-so those in transit when the connection breaks are not delivered again.
+Consume joins a consumer group through a node, and prints the values that it receives until
+you interrupt it or the node stops. The node commits records as soon as it has sent them, so
+records in transit when the connection breaks are not delivered again.
 `
 
 func runGroupConsume(ctx context.Context, args []string, io console) error {
 	f := newFlags("group consume", groupConsumeAbout, io)
 	topic := f.String("topic", "", "`name` of the topic")
-	n := f.Uint64("n", 0, "stop after this many records; 0: never")
+	n := f.Uint64("n", 0, "stop after this many records; 0 means no limit")
 	return f.askGroup(args, func() string { return missing("-topic", *topic == "") }, func(c *client.Client, path string) error {
 		query := url.Values{"topic": {*topic}}
 		if *n > 0 {

@@ -11,16 +11,17 @@ import (
 )
 
 const inspectAbout = `
-Inspect reads the directories of stopped nodes and tells what they hold. It
-verifies the checksums of identity, markers, checkpoint table, journal, side files
-and every record in the logs; it decides again what became of every entry, and holds
-that against the logs. Nothing is changed. Of several directories it also compares
-the replicas of each partition, each as far as it goes, with the longest one. It does
-not read the database of the metadata, the index files beside the logs, which are
-hints and can be made again, and what is in quarantine.
+Inspect reads the data directories of stopped nodes and reports what they hold. It changes
+nothing.
 
-Exit status: 1 if anything is damaged or replicas differ, and where; else 2 if
-anything could not be read, as while a node runs.
+It verifies the checksums of the node's identity, the topic markers, the checkpoint table,
+the journal, the state snapshots and every record. It also replays the log entries and
+checks that the results match the logs. Given several directories, it compares each replica
+of a partition with the longest replica, as far as both go. It does not read the metadata
+database, quarantined data, or index files, which a node can rebuild.
+
+The exit status is 1 if data is corrupt or replicas differ, and the output says where.
+Otherwise it is 2 if something could not be read, for example because the node is running.
 `
 
 // exitUnread is the exit code if not everything could be read, but no corruption was found.

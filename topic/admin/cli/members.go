@@ -21,23 +21,27 @@ import (
 )
 
 const membersAbout = `
-Members lists the nodes of the cluster: what each is in the metadata's raft group
-(a voter, or a learner that has no vote), when it was heard last, how many
-partitions it holds (also the internal ones of groups and transactions), and the
-replicas that are on their way to or from it. Of two
-lives of one name, as after the loss of a disk, the higher ID is the newer one.
-A node that was killed is alive, and then dead, when it was not heard for 30 s.
-Below it says what is to be done next for a node that leaves, and what that waits
-for; whether a recovery was forced, and what it still holds. What the node took in
-and has not answered is known to itself and to the one that leads: ask that one.
+Members lists the nodes of the cluster. Its main columns are:
 
-If no leader of the metadata is found within 10 s (-timeout, if that is less), it shows
-what one node knows by itself, which may be old, and says so; the exit status is 7 then.
+  ID        if a name appears twice, as after the loss of a disk, the higher ID is the newer node
+  SEAT      a voter votes on the cluster's metadata, and a learner does not
+  STATE     a killed node is shown as alive until it has been silent for 30 s, and then as dead
+  HEARD     the time since the node's last recorded heartbeat
+  REPLICAS  the node's partitions, including the internal ones of groups and transactions
+  MOVES     the replicas that are moving to or from the node
+
+Below the table, the command shows the next step of each decommission and what that step is
+waiting for. Only the leaving node and the metadata leader know about the node's unfinished
+requests, so ask one of them to see those. After a forced recovery, the command also shows
+whether the recovery still protects data from deletion.
+
+If the metadata has no leader within 10 s, or within -timeout if that is shorter, the
+command shows one node's view, which may be stale, and exits with status 7.
 `
 
 func runMembers(ctx context.Context, args []string, io console) error {
 	f := newFlags("members", membersAbout, io)
-	asJSON := f.Bool("json", false, "print JSON, as GET /members answers")
+	asJSON := f.Bool("json", false, "print the JSON response of GET /members")
 
 	return f.ask(args, nothing, func(c *client.Client) error {
 		if err := ofOneCluster(c, ctx); err != nil {
@@ -155,25 +159,30 @@ func memberMoves(m *api.MemberInfo) string {
 }
 
 const decommissionAbout = `
-Decommission takes a node out of the cluster: its partitions move to the others,
-it leaves the metadata's raft group, and its process ends with status 3. Its
-directory can never come back; its name can, with an empty one. It returns when
-that has begun, durably: the cluster goes on with it by itself. -wait watches it
-to its end. -plan says what would happen, and what is in the way, and does nothing:
-its exit status is 5 if something is, unless -when-possible goes with it.
+Decommission permanently removes a node from the cluster. The node's partitions move to
+other nodes, it leaves the metadata's raft group, and its process exits with status 3. Its
+data directory can never be used again, but a node with an empty directory can reuse its
+name.
 
-It is refused while something is in the way that only a person can change; the
-answer says what helps. With -when-possible it begins all the same, and waits.
+The command returns once the request is stored durably, and the cluster finishes the work by
+itself. Add -wait to wait until the node has been removed.
+
+The request is refused if it is blocked by something that only an operator can fix, and the
+error says what to do. With -when-possible, the cluster accepts the request and waits for
+the fix.
+
+-plan shows what would happen and changes nothing. It exits with status 5 if the
+decommission is blocked, unless you also give -when-possible.
 `
 
 func runDecommission(ctx context.Context, args []string, con console) error {
 	f := newFlags("decommission", decommissionAbout, con)
 	name := f.String("name", "", "`name` of the node")
-	force := f.Bool("force", false, "go on with fewer than three voters, and without a node that is dead")
-	cancel := f.Bool("cancel", false, "take it back: the node stays, with what it still has")
-	plan := f.Bool("plan", false, "say what would happen and what is in the way, and do nothing")
-	whenPossible := f.Bool("when-possible", false, "begin also if something is in the way, and go on when that is gone")
-	wait := f.Bool("wait", false, "return when the node is out, however long that takes")
+	force := f.Bool("force", false, "proceed even if fewer than three voters remain, and do not wait for a dead node")
+	cancel := f.Bool("cancel", false, "cancel the decommission; the node stays, with the replicas that it still has")
+	plan := f.Bool("plan", false, "show what would happen and what blocks it, and change nothing")
+	whenPossible := f.Bool("when-possible", false, "start even if the decommission is blocked, and continue once it is possible")
+	wait := f.Bool("wait", false, "wait until the node has been removed, however long that takes")
 	f.destructive()
 
 	return f.ask(args, func() string {

@@ -16,22 +16,29 @@ import (
 )
 
 const nodeAbout = `
-Node runs one node until SIGTERM or Ctrl-C; a second one aborts. All nodes get
-the same -peers, and the cluster is founded when all of them were up once.
+Node runs one node until it receives SIGTERM or Ctrl-C. A second signal aborts the shutdown.
 
-With -join in place of -peers a node with an empty directory becomes a member of
-a cluster that runs. Started again, it is still the one that it became. If all
-nodes have -join, such as one DNS name, they wait until init creates the cluster.
+To try a cluster on this machine, run the command three times, with -name a, b and c, and
+without -peers or -join.
+
+To create a cluster from a fixed list of nodes, give every node the same -peers. The cluster
+forms once each of them has been started.
+
+To add a node to a running cluster, start it with an empty directory and -join instead of
+-peers. The node keeps its identity when it restarts. If all nodes use -join, for example
+with one DNS name, they wait until "{cli} init" creates the cluster.
 
 Without a token or -insecure, -http serves only probes and metrics.
 
-Without -join and -peers it is one of three nodes on this machine: run it three times, with
--name a, b and c. Exit status: 0 after a clean stop; 1 if the node failed or was
-aborted, and the last line says why; 2 if the command line makes no sense; 3 if
-the node is no member any more, and 4 if a forced recovery left it behind: it takes
-part again only with an empty directory; 6 if the plan of a forced recovery, which
-includes the node, is to be applied to its directory: see recover, and do not empty
-that directory, as it may hold what no other node has.
+Exit status:
+
+  0  The node stopped cleanly.
+  1  The node failed or was aborted. The last line of output says why.
+  2  The command line is invalid.
+  3  The node is no longer a member. It can join again only with an empty directory.
+  4  A forced recovery left the node out. It can join again only with an empty directory.
+  6  The plan of a forced recovery must be applied to the node's directory; see "{cli} recover -h".
+     Do not empty the directory, because it may hold data that no other node has.
 `
 
 func parseNode(args []string, io console) (*daemon.Flags, error) {

@@ -57,14 +57,14 @@ func runCanStop(ctx context.Context, args []string, io console) error {
 }
 
 const forgetAbout = `
-Forget takes a replica out of the metadata's raft group that is left over there and
-that no member is: members lists such replicas, and there are none unless something
-went wrong. It refuses members: those are decommissioned.
+Forget removes a leftover replica from the metadata's raft group. A leftover replica belongs
+to no member, and exists only if something went wrong. "{cli} members" lists such replicas.
+To remove a member, use "{cli} decommission" instead.
 `
 
 func runForget(ctx context.Context, args []string, io console) error {
 	f := newFlags("forget", forgetAbout, io)
-	replica := f.Uint64("replica", 0, "`number` of the replica, as members shows it")
+	replica := f.Uint64("replica", 0, "`number` of the replica, as shown by the members command")
 	f.destructive()
 	return f.ask(args, func() string { return missing("-replica", *replica == 0) }, func(c *client.Client) error {
 		return f.giveDestructive(ctx, c, "/strays/"+strconv.FormatUint(*replica, 10))
@@ -72,15 +72,15 @@ func runForget(ctx context.Context, args []string, io console) error {
 }
 
 const transferAbout = `
-Transfer hands the leadership of a partition, or of the metadata, over to a node;
-it returns when that node leads. Some time later a partition goes back to the node
-that is its preferred leader, if that is well.
+Transfer makes a node the leader of a partition or of the metadata, and returns once that
+node leads. The leadership of a partition later returns to its preferred leader, if that
+node is healthy.
 `
 
 func runTransfer(ctx context.Context, args []string, io console) error {
 	f := newFlags("transfer", transferAbout, io)
-	to := f.String("to", "", "`name` of the node that is to lead")
-	topic := f.String("topic", "", "the `topic` of the partition; without it the metadata")
+	to := f.String("to", "", "`name` of the node that becomes the leader")
+	topic := f.String("topic", "", "the `topic` of the partition; omit it to transfer the leadership of the metadata")
 	partition := f.Uint("partition", 0, "`number` of the partition")
 
 	return f.ask(args, func() string {

@@ -22,13 +22,13 @@ import (
 )
 
 const produceAbout = `
-Produce appends each line of standard input as a record; an empty line is an
-empty record. A line holds at most 16 MiB, and any byte but the line feed.
-A byte order mark at the start is dropped, and UTF-16 that has one becomes UTF-8.
+Produce appends each line of standard input as a record. An empty line is an empty record. A
+line can have up to 16 MiB, and can contain any byte except a line feed. A leading byte
+order mark is dropped, and UTF-16 input with such a mark is converted to UTF-8.
 
-What no node took is sent to the next one. If the connection breaks while an
-answer is awaited nobody knows whether those lines were appended: produce stops
-and says which they are, unless -at-least-once is given.
+Lines that a node did not take are sent to the next node. If the connection breaks before
+the response arrives, the lines may or may not have been appended. The command then stops
+and reports which lines are affected. With -at-least-once, it sends them again instead.
 `
 
 // A request carries as many lines as are there, up to these.
@@ -65,11 +65,11 @@ func runProduce(ctx context.Context, args []string, io console) error {
 	f := newFlags("produce", produceAbout, io)
 	p := producing{maxBytes: batchBytes}
 	f.StringVar(&p.topic, "topic", "", "`name` of the topic")
-	f.Int64Var(&p.partition, "partition", -1, "`number` of the partition; -1: by key, and without one any")
+	f.Int64Var(&p.partition, "partition", -1, "`number` of the partition; -1 chooses by key, or any partition for a line without a key")
 	f.StringVar(&p.separator, "key-separator", "",
-		"what is before the first `separator` of a line is its key (default none: lines have no keys)")
-	f.BoolVar(&p.atLeastOnce, "at-least-once", false, "send again what may have been appended; it may be there twice then")
-	acks := f.String("acks", "quorum", "acknowledgement `level`: quorum, or leader or none, which can lose records")
+		"use the text before the first `separator` in each line as the key (default: no keys)")
+	f.BoolVar(&p.atLeastOnce, "at-least-once", false, "resend lines whose outcome is unknown, which can create duplicates")
+	acks := f.String("acks", "quorum", "acknowledgement `level`: quorum, leader or none; leader and none can lose records")
 
 	return f.ask(args, func() string {
 		var err error

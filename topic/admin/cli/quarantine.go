@@ -23,50 +23,62 @@ import (
 )
 
 const quarantineAbout = `
-Quarantine shows what nodes have set aside: what they may not serve any more, and
-did not destroy. Its steps:
+Quarantine manages data that a node may no longer serve but has not deleted, for example
+after a forced recovery. Each entry is a directory on one node.
 
-  {cli} quarantine list                                     what there is, and why
-  {cli} quarantine show -http H -entry NAME                 one directory, and what may be done with it
-  {cli} quarantine show -http H -entry NAME -partition N    the records in it
-  {cli} quarantine restore -http H -entry NAME -topic T     make a new topic of its records
-  {cli} quarantine reclaim -http H -entry NAME              destroy it, if the cluster confirms that it is over
-  {cli} quarantine adopt -dir D -entry NAME ...             say whose a directory without a marker is, its node stopped
+  {cli} quarantine list
+      list the entries, and why each is in quarantine
+  {cli} quarantine show -http H -entry NAME
+      describe an entry, and what you can do with it
+  {cli} quarantine show -http H -entry NAME -partition N
+      print an entry's records
+  {cli} quarantine restore -http H -entry NAME -topic T
+      copy an entry's records into a new topic
+  {cli} quarantine reclaim -http H -entry NAME
+      delete an entry, if the cluster confirms that it is obsolete
+  {cli} quarantine adopt -dir D -entry NAME ...
+      assign an unidentified directory to a topic, while its node is stopped
 
-"{cli} quarantine STEP -h" explains each.
+"{cli} quarantine STEP -h" explains each step.
 `
 
 const quarantineListAbout = `
-List prints what is in quarantine on each of the nodes that -http names, or in the
-directory of a stopped node (-dir). What a deleted topic left goes by itself, unless a
-forced recovery holds it. Members that were not asked are named on standard error.
+List prints the quarantined directories on each node in -http, or with -dir those of a
+stopped node. Members that were not asked are named on standard error.
+
+The data of a deleted topic is removed automatically, unless a forced recovery still
+protects it (see "{cli} recover end-hold -h").
 `
 
 const quarantineShowAbout = `
-Show prints what is known of a directory in quarantine of one node, or of a stopped
-one (-dir). With -partition it prints the records of a log in it instead, as consume
-does: those that the node had applied, and so were committed. Where the log is
-damaged it ends, says where, and the exit status is 1.
+Show describes one quarantined directory of a running node, or with -dir of a stopped node.
+
+With -partition, it prints that partition's records instead, as "{cli} consume" does. It
+prints only records that the node had applied, so all of them were committed. If the log is
+corrupt, the command stops there, reports the position, and exits with status 1.
 `
 
 const quarantineRestoreAbout = `
-Restore makes a new topic of the records of directories in quarantine on one node:
-keys, values, headers and timestamps, in order, each partition to the one of its
-number, with new offsets from 0. The directories stay. What is damaged, or of which
-there is no log, is refused without -partial. Of a topic that was deleted, or that the
-cluster never knew, it is not known how many partitions it had: say it with
--partitions, or take what is here with -partial. After an interruption repeat it with
--resume: it goes on behind what is there.
+Restore copies records from one node's quarantined directories into a new topic. The records
+keep their keys, values, headers, timestamps, order and partition numbers, but get new
+offsets from 0. The directories stay in quarantine.
+
+If a partition is corrupt or missing, the restore is refused unless you give -partial. The
+cluster does not know how many partitions a deleted or unknown topic had. For such a topic,
+give the number with -partitions, or use -partial to restore the partitions that are
+present.
+
+If the restore is interrupted, repeat it with -resume to continue where it stopped.
 `
 
 const quarantineReclaimAbout = `
-Reclaim destroys a directory in quarantine of one node, for ever, if a majority of
-the cluster confirms that it is over: that its topic was deleted, or that the replica
-was removed. What nobody can confirm stays, and it says why.
+Reclaim permanently deletes a quarantined directory on one node. A majority of the cluster
+must confirm that the directory's topic was deleted or that its replica was removed.
+Otherwise the directory stays, and the command says why.
 
-With -dir it is a person's word instead: for the directory of a stopped node. It says
-what would go; with -yes it goes, whatever it was. Be sure that nobody needs it: it
-may be the last copy of records that a forced recovery has lost.
+With -dir, the command works on a stopped node and does not ask the cluster. It shows what
+would be deleted, and with -yes deletes it. Make sure that you do not need the data: it may
+be the last copy of records that were lost in a forced recovery.
 `
 
 func runQuarantine(ctx context.Context, args []string, io console) error {
@@ -257,12 +269,12 @@ func quarantineAdvice(q *api.QuarantinedInfo, held uint64) string {
 
 func runQuarantineShow(ctx context.Context, args []string, io console) error {
 	f := newFlags("quarantine show", quarantineShowAbout, io)
-	entry := f.String("entry", "", "`name` of the directory, as list prints it")
+	entry := f.String("entry", "", "`name` of the directory, as shown by quarantine list")
 	dir := f.String("dir", "", "read the data `directory` of a stopped node")
-	partition := f.Int64("partition", -1, "print the records of this partition's `number`")
-	replica := f.Uint64("replica", 0, "of several logs of the partition, that of this replica's `number`; 0: the longest")
+	partition := f.Int64("partition", -1, "print the records of the partition with this `number`")
+	replica := f.Uint64("replica", 0, "`number` of the replica to read, if the partition has several logs; 0 reads the longest log")
 	from := f.Uint64("from", 0, "begin at this `offset`")
-	n := f.Int64("n", 0, "print at most so many records; 0: all")
+	n := f.Int64("n", 0, "maximum number of records to print; 0 prints all")
 	asJSON := f.Bool("json", false, "print JSON")
 
 	return f.ask(args, func() string {
@@ -388,14 +400,14 @@ func (s *shownRecords) online(ctx context.Context, c *client.Client, source stel
 
 func runQuarantineRestore(ctx context.Context, args []string, io console) error {
 	f := newFlags("quarantine restore", quarantineRestoreAbout, io)
-	entries := f.String("entry", "", "`names` of directories, all of one life of a topic: a,b,c")
+	entries := f.String("entry", "", "comma-separated `names` of directories, which must all belong to the same incarnation of a topic")
 	name := f.String("topic", "", "`name` of the new topic")
 	partitions := f.Uint("partitions", 0,
-		"how many partitions it gets; 0: as many as the old one, if that is known. Keys keep\n"+
-			"their partitions only if it is the number that that one had")
-	replicas := f.Uint("replicas", 0, "how many nodes hold each partition; 0: three, or all if there are fewer")
-	partial := f.Bool("partial", false, "restore what there is, although partitions are missing or damaged")
-	resume := f.Bool("resume", false, "go on with a restore that was interrupted")
+		"number of partitions of the new topic; 0 means as many as the old topic had, if that is known. "+
+			"Keys map to the same partitions only if the number is unchanged")
+	replicas := f.Uint("replicas", 0, "how many nodes hold each partition; 0 means three, or every node of a smaller cluster")
+	partial := f.Bool("partial", false, "restore the readable records even if partitions are missing or corrupt")
+	resume := f.Bool("resume", false, "continue an interrupted restore")
 	asJSON := f.Bool("json", false, "print what was done as JSON")
 
 	return f.ask(args, func() string {
@@ -473,10 +485,10 @@ func printRestore(a *api.RestoreAnswer, out io.Writer) {
 
 func runQuarantineReclaim(ctx context.Context, args []string, io console) error {
 	f := newFlags("quarantine reclaim", quarantineReclaimAbout, io)
-	entry := f.String("entry", "", "`name` of the directory, as list prints it")
-	dir := f.String("dir", "", "data `directory` of a stopped node: reclaim on your own word")
+	entry := f.String("entry", "", "`name` of the directory, as shown by quarantine list")
+	dir := f.String("dir", "", "data `directory` of a stopped node; deletes without confirmation from the cluster")
 	f.destructive()
-	f.Lookup("yes").Usage += "; with -dir: do it"
+	f.Lookup("yes").Usage += "; with -dir, delete the directory"
 
 	return f.ask(args, func() string {
 		switch {

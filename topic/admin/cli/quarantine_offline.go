@@ -68,23 +68,26 @@ func reclaimByHand(dir, entry string, yes bool, out io.Writer) error {
 }
 
 const quarantineAdoptAbout = `
-Adopt says whose a directory without a marker is: a topic's that lost it, or one that
-was copied to quarantine/ from elsewhere, under any name that ends with ~ and a number.
-Its node must not run. All that is in it is verified, and must agree. It says what it
-found; with -yes the directory gets its marker. It stays in quarantine, from where
-restore makes a topic of its records when the node runs: it is never served itself.
+Adopt assigns a directory to a topic, by writing the marker file that identifies the topic.
+Use it for a directory that has lost its marker, or that you copied into quarantine/ under a
+name that ends with ~ and a number. The node must be stopped.
+
+The command verifies that the contents are intact and consistent, and reports what it found.
+It writes the marker only with -yes. The directory stays in quarantine and is never served.
+To get its records, start the node and run "{cli} quarantine restore".
 `
 
 func runQuarantineAdopt(ctx context.Context, args []string, io console) error {
 	f := newFlags("quarantine adopt", quarantineAdoptAbout, io)
 	var cfg stele.AdoptConfig
 	f.StringVar(&cfg.Dir, "dir", "", "data `directory` of the stopped node")
-	entry := f.String("entry", "", "`name` of the directory, as list prints it, or topics/NAME")
-	f.StringVar(&cfg.Topic, "topic", "", "`name` of the topic that it is of")
-	incarnation := f.String("incarnation", "", "`id` of the topic's life, 32 hexadecimal digits")
-	replica := f.Uint64("replica", 0, "the files of one log are in it, of this replica's `number`")
-	partition := f.Uint64("partition", 0, "with -replica: of this partition's `number`")
-	yes := f.Bool("yes", false, "do it")
+	entry := f.String("entry", "", "`name` of the directory, as shown by quarantine list, or topics/NAME")
+	f.StringVar(&cfg.Topic, "topic", "", "`name` of the topic that the directory belongs to")
+	incarnation := f.String("incarnation", "",
+		"the topic's incarnation `id`, 32 hexadecimal digits that distinguish topics with the same name")
+	replica := f.Uint64("replica", 0, "if the directory holds the files of a single log, the `number` of that log's replica")
+	partition := f.Uint64("partition", 0, "with -replica, the `number` of the partition that the log belongs to")
+	yes := f.Bool("yes", false, "write the marker; without this flag, nothing is changed")
 
 	return f.ask(args, func() string {
 		id, err := storage.ParseIncarnation(*incarnation)

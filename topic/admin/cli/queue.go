@@ -19,14 +19,21 @@ import (
 )
 
 const queueAbout = `
-Queue manages and consumes the work queues of a topic. The first argument is one of:
+Queue manages and consumes the work queues of a topic. These steps share the flags listed
+below:
 
-  list      show each queue's depth, oldest age and totals
-  receive   [-max N] [-wait D]: lease jobs and print them as JSON lines
-  ack       -receipts R,...
-  nack      -receipts R,... [-for D]
-  extend    -receipts R,... -for D
-  reject    -receipts R,...
+  {cli} queue list -topic NAME
+      show each queue's depth, the age of its oldest job, and its totals
+  {cli} queue receive -topic NAME -name NAME [-max N] [-wait D]
+      lease jobs, and print them with their receipts as JSON lines
+  {cli} queue ack -topic NAME -name NAME -receipts R,...
+      mark leased jobs as done
+  {cli} queue nack -topic NAME -name NAME -receipts R,... [-for D]
+      return leased jobs to the queue for another attempt
+  {cli} queue extend -topic NAME -name NAME -receipts R,... -for D
+      extend the leases of jobs
+  {cli} queue reject -topic NAME -name NAME -receipts R,...
+      fail leased jobs without another attempt
 `
 
 // queueFlags returns the help of the actions' parameters, by name. Any action takes them all as
@@ -90,7 +97,7 @@ func runQueue(ctx context.Context, args []string, io console) error {
 	}
 
 	io.words.addSteps(append(namesOf(steps), "list", "receive", "ack", "nack", "extend", "reject")...)
-	f := newFlags("queue", queueAbout+"\nThese explain their own flags with -h:\n\n"+synopsis("queue", steps), io)
+	f := newFlags("queue", queueAbout+"\nThese steps have their own flags, which -h explains:\n\n"+synopsis("{cli} queue", steps), io)
 	topic := f.String("topic", "", "`name` of the topic")
 	name := f.String("name", "", "`name` of the queue")
 	query := url.Values{}

@@ -25,52 +25,59 @@ import (
 )
 
 const recoverAbout = `
-Recover is the last resort: the majority of the cluster's voters is lost for good,
-disks and all, or that of a partition's replicas, so that nothing can be elected any
-more. From the directories of stopped nodes that are left it makes the cluster again,
-in another recovery epoch. What only lost nodes had is gone. While the cluster and
-every partition have a majority it is refused.
+Recover is the last resort when no leader can be elected any more, because a majority of the
+cluster's voters, or of a partition's replicas, is permanently lost with its disks. It
+rebuilds the cluster from the data directories of the surviving nodes, which must be
+stopped. Data that only the lost nodes had is gone. Each recovery has a number, called its
+epoch. The command is refused while the cluster and every partition still have a majority.
 
-Before you stop a disposable node, whose disk may go with it, pause deploys and read
+Stopping a disposable node may delete its disk. Before you stop one, pause deploys and read
 "A fleet without a majority" in docs/recovery.md.
 
-Directories on one machine, with -dirs: without -yes it prints what would happen and
-changes nothing; with -yes it keeps the plan in a file and then applies it to all.
-Directories on several machines, one step after the other:
+If all directories are on one machine, list them with -dirs. The command prints its plan and
+changes nothing. Add -yes to save the plan in a file and apply it to all directories.
+
+If the directories are on several machines, run these steps in order:
 
   {cli} recover survey -dir DIR > a.json           on each machine
-  {cli} recover plan a.json b.json > plan.json     once, with all surveys: read what it says
+  {cli} recover plan a.json b.json > plan.json     once, with all surveys; read its summary
   {cli} recover apply -plan plan.json -dir DIR     on each machine; then start the nodes
 
-  {cli} recover end-hold -epoch N    what was set aside may be destroyed from now on
-  {cli} recover salvage -dir DIR     open the only replica of a partition without its damaged batches
+Related steps:
 
-Exit status: 1 if it was refused or failed, and the last line says whether the same
-plan is to be applied again; 2 if the command line makes no sense.
+  {cli} recover end-hold -epoch N    let nodes delete the data that a recovery has kept
+  {cli} recover salvage -dir DIR     drop the corrupt records of a partition's only replica
+
+The exit status is 1 if the recovery was refused or failed. The last line then says whether
+you must apply the same plan again. The status is 2 if the command line is invalid.
 `
 
 const surveyAbout = `
-Survey prints, as JSON, what the directory of a stopped node holds, for recover plan.
-Nothing is changed.
+Survey describes the data directory of a stopped node as JSON, the input of
+"{cli} recover plan". Nothing is changed.
 `
 
 const planAbout = `
-Plan decides what a recovery does to the directories that were surveyed, and prints
-that as JSON for recover apply, and in words to standard error. Give the surveys of
-all directories that can still be read: what is in none of them is lost, and nodes
-that are not among them can never return.
+Plan reads survey files and decides how to recover the cluster. It prints the plan as JSON
+for "{cli} recover apply", and a summary on standard error.
+
+Pass the surveys of all directories that are still readable. Data that is in none of those
+directories is lost, and a node without a survey can never return.
 `
 
 const applyAbout = `
-Apply makes the directory of a stopped node what the plan says. Nothing is removed:
-what does not go on is set aside. After a crash it is to be repeated, with the same
-plan, and until then no node starts on the directory; once more is harmless.
+Apply carries out a recovery plan in the data directory of a stopped node. It deletes
+nothing: data that the recovered cluster does not use stays on disk.
+
+If the command is interrupted, run it again with the same plan. Until it has finished, no
+node can start on the directory. Applying the same plan twice is harmless.
 `
 
 const endHoldAbout = `
-End-hold ends what a recovery holds: from now on the nodes may destroy what was set
-aside or is in quarantine. It is asked of a cluster that runs, by a person who has
-looked at that and needs no more of it. "{cli} members" names the epoch.
+End-hold lets the nodes of a running cluster delete unused and quarantined data again. A
+forced recovery suspends that cleanup, because such data may be the last copy of lost
+records. Run this command after you have examined the data and saved what you need.
+"{cli} members" shows the epoch.
 `
 
 func runRecover(ctx context.Context, args []string, io console) error {
@@ -104,10 +111,10 @@ func runRecover(ctx context.Context, args []string, io console) error {
 // runRecoverAll is a recovery whose directories are all on this machine.
 func runRecoverAll(args []string, io console) error {
 	f := newFlags("recover", recoverAbout, io)
-	list := f.String("dirs", "", "`directories` of all nodes that are left, in one call: DIR,DIR,...")
-	yes := f.Bool("yes", false, "do what the plan says, to all of them")
+	list := f.String("dirs", "", "data `directories` of all surviving nodes: DIR,DIR,...")
+	yes := f.Bool("yes", false, "apply the plan to all the directories")
 	file := f.String("plan", "",
-		"the new `file` in which -yes keeps the plan, to apply it again after a crash (default recovery-plan-EPOCH.json)")
+		"new `file` in which -yes saves the plan, so that you can apply it again after a crash (default recovery-plan-EPOCH.json)")
 	if err := f.parse(args, false); err != nil {
 		return err
 	}
@@ -217,7 +224,7 @@ func runPlan(_ context.Context, args []string, io console) error {
 
 func runApply(_ context.Context, args []string, io console) error {
 	f := newFlags("recover apply", applyAbout, io)
-	file := f.String("plan", "", "`file` with what recover plan printed")
+	file := f.String("plan", "", "`file` with the output of recover plan")
 	dir := f.String("dir", "", "data `directory` of a stopped node")
 	if err := f.parse(args, false); err != nil {
 		return err
@@ -238,7 +245,7 @@ func runApply(_ context.Context, args []string, io console) error {
 
 func runEndHold(ctx context.Context, args []string, io console) error {
 	f := newFlags("recover end-hold", endHoldAbout, io)
-	epoch := f.Uint64("epoch", 0, "the newest recovery `epoch` that you know of; what later ones hold stays held")
+	epoch := f.Uint64("epoch", 0, "the newest recovery `epoch` whose data you have examined; the data of later recoveries stays protected")
 	f.destructive()
 	return f.ask(args, func() string {
 		if *epoch == 0 {

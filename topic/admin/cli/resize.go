@@ -19,7 +19,7 @@ func runResize(ctx context.Context, args []string, io console) error {
 	topic := f.String("topic", "", "`name` of the topic")
 	var size api.ResizeRequest
 	f.Func("partitions", "new total `number` of partitions", optionalCount(&size.Partitions))
-	f.Func("replicas", "`number` of replicas; 0 follows the cluster up to three", optionalCount(&size.Replicas))
+	f.Func("replicas", "`number` of replicas; 0 means one per node, up to three, as the cluster grows", optionalCount(&size.Replicas))
 	f.destructive()
 
 	return f.ask(args, func() string {

@@ -14,13 +14,15 @@ import (
 )
 
 const rulesAbout = `
-Rules reads a rules file as a node does. It needs no cluster. Its steps:
+Rules tests a file of access rules, reading it as a node would. It needs no running cluster.
 
   {cli} rules check -rules-file FILE
   {cli} rules can -rules-file FILE -user mailer -operation read -topic emails -queue sender
 
-Check lists what is invalid or can match nothing, and then exits with 1. Can prints a line that
-allows the operation, or exits with 1. Without a name, it asks about the whole cluster.
+"check" lists the rules that are invalid or can never match, and exits with status 1 if
+there are any. "can" prints a rule that allows the operation, or exits with status 1 if no
+rule does. If you name no topic, group, store or producer, "can" asks about the whole
+cluster.
 `
 
 func runRules(ctx context.Context, args []string, io console) error {

@@ -13,7 +13,9 @@ import (
 )
 
 func runScan(ctx context.Context, args []string, io console) error {
-	f := newFlags("scan", "Scan prints a topic's values until it has caught up, then a cursor on standard error.", io)
+	f := newFlags("scan",
+		"Scan prints a topic's values up to the topic's end. "+
+			"It then prints a cursor on standard error, which you can pass to -cursor to continue later.", io)
 	cursor := f.String("cursor", "", "continue from the `cursor` of an earlier scan")
 
 	return f.askTopic(args, func(c *client.Client, topic string) error {

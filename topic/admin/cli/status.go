@@ -22,12 +22,13 @@ import (
 )
 
 const statusAbout = `
-Status asks the given nodes, and those that they name, and shows who leads what
-and how many records each replica is behind. A partition of which no node that
-answers has a replica is unreachable; one of which a forced recovery left none is
-lost. The metadata is a group like each partition. Numbers of a busy cluster are a moment apart.
-Nodes of several clusters are not shown as one: it says which node is of which, and the
-exit status is 1.
+Status shows the leader of the metadata and of each partition, and how many records each
+replica is behind. It asks the nodes in -http and the other nodes that they know. The nodes
+respond at slightly different times, so the numbers of a busy cluster may not match exactly.
+
+A partition is "unreachable" if no responding node has a replica of it, and "lost" if no
+replica survived a forced recovery. If the nodes belong to different clusters, the command
+shows each node's cluster and exits with status 1.
 `
 
 // patience is how long one node may take to answer about itself.

@@ -17,9 +17,9 @@ import (
 
 func runCreate(ctx context.Context, args []string, io console) error {
 	f := newFlags("create", "Create makes a topic and returns when all its partitions have leaders.", io)
-	topic := f.String("topic", "", "`name`: 1 to 179 of A-Z a-z 0-9 . _ -")
+	topic := f.String("topic", "", "`name` of the topic: 1 to 179 characters from A-Z a-z 0-9 . _ -")
 	partitions := f.Uint("partitions", 3, "how many partitions: 1 to 10000")
-	replicas := f.Uint("replicas", 0, "how many nodes hold each partition; 0: three, or all if there are fewer")
+	replicas := f.Uint("replicas", 0, "how many nodes hold each partition; 0 means three, or every node of a smaller cluster")
 	keep := keepFlags(f)
 	compaction := compactionFlags(f)
 
@@ -60,16 +60,16 @@ func runCreate(ctx context.Context, args []string, io console) error {
 
 // keepFlags are those that say what a topic keeps.
 func keepFlags(f *flags) func() api.KeepRequest {
-	age := f.Duration("keep-age", 0, "remove records that were appended longer ago than this `duration`, such as 7d; 0: none")
+	age := f.Duration("keep-age", 0, "remove records that were appended longer ago than this `duration`, such as 7d; 0 means no limit")
 	bytes := new(int64)
 	cmdline.BytesVar(f.FlagSet, bytes, "keep-bytes",
-		"remove the oldest records of a partition as long as this `size` stays, such as 10GB; 0: none")
+		"remove a partition's oldest records, but keep at least this `size`, such as 10GB; 0 means no limit")
 	return func() api.KeepRequest { return api.Keeps(stele.Retention{Age: *age, Bytes: *bytes}) }
 }
 
 const retainAbout = `
-Retain changes what a topic keeps; without -keep-age and -keep-bytes that is
-everything. Records go within some seconds, and do not come back.
+Retain replaces a topic's retention limits. Without -keep-age and -keep-bytes, the topic
+keeps all records. Records beyond the new limits are permanently deleted within seconds.
 `
 
 func runRetain(ctx context.Context, args []string, io console) error {
@@ -94,8 +94,8 @@ type changedTopic struct {
 func runDelete(ctx context.Context, args []string, io console) error {
 	f := newFlags("delete", deleteAbout, io)
 	grace := f.Duration("grace", 0,
-		"keep it so that it can be brought back for this `duration`, such as 7d; 0: delete it for good. "+
-			"Without this flag the node's -delete-grace counts")
+		"`duration` for which the topic can be undeleted, such as 7d; 0 deletes it permanently. "+
+			"The default is the node's -delete-grace")
 	f.destructive()
 
 	return f.askTopic(args, func(c *client.Client, topic string) error {
@@ -128,7 +128,9 @@ type deletion struct {
 }
 
 const deleteAbout = `
-Delete ends a topic. When it returns, nothing is ever appended to it again. With a
-grace it keeps its name and its records until that is over, and undelete brings it
-back; to delete it again without one ends that at once.
+Delete deletes a topic. Once the command returns, the topic accepts no more records.
+
+With a grace period, the topic keeps its name and records until the period ends, and
+"{cli} undelete" can restore it. To end the grace period early, delete the topic again with
+-grace 0.
 `

@@ -19,7 +19,8 @@ func archiveOps() []declaration {
 		unary("syncArchive", "POST /archive/sync", Change, (*Server).syncArchive,
 			"wait until everything acknowledged is archived").command("archive sync", printDone).op().form(overviewPage),
 		unary("disableArchive", "POST /archive/disable", Change, (*Server).disableArchive,
-			"stop holding records for the archive\nRestart the nodes without archiving first, or they turn it on again.").
+			"turn archiving off, so that retention no longer waits for it\n"+
+				"Restart the nodes without archiving first, or they turn it on again.").
 			effect((*Server).disableArchiveEffect).command("archive disable", printDone),
 		deleteHistoryOp(),
 		reinstateOp(),

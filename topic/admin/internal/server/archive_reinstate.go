@@ -17,7 +17,9 @@ const notReplaced = "the cluster is not known to have been replaced"
 
 func reinstateOp() declaration {
 	return unary("reinstateCluster", "POST /archive/reinstate/{discard}", Change, (*Server).reinstate,
-		"continue with the data of a replaced cluster\nStop the cluster that has replaced it first. Its history stays in the store.").
+		"continue with the data of a replaced cluster\n"+
+			"Use this when another cluster has taken over the archive, but you want this cluster's data. Stop the other cluster first. "+
+			"Its history stays in the archive.").
 		effect((*Server).reinstateEffect).command("archive reinstate", printDone).op().confirm("discard").needs(auth.Manage)
 }
 

@@ -77,7 +77,7 @@ func (s *Server) untilStop(r *http.Request) (context.Context, func()) {
 
 type backupIn struct {
 	Topics     list `param:"topics" help:"<names> of the topics, a,b,c (default all)"`
-	AcceptLoss bool `param:"accept-loss" help:"continue after records that were removed before they were copied"`
+	AcceptLoss bool `param:"accept-loss" help:"continue even if records were removed before the backup could copy them"`
 }
 
 // toReadBackedUp is the need to read the topics of a backupIn.
@@ -117,7 +117,7 @@ func (s *Server) backup(_ context.Context, w http.ResponseWriter, r *http.Reques
 
 type restoreIn struct {
 	Topics        list   `param:"topics" help:"<names> of the topics, a,b,c (default all)"`
-	Rename        list   `param:"rename" help:"other names for topics, as <OLD=NEW,...>"`
+	Rename        list   `param:"rename" help:"restore topics under new names, given as <OLD=NEW,...>"`
 	Replicas      uint32 `param:"replicas" help:"<number> of replicas of each topic (default: as backed up)"`
 	NoRetention   bool   `param:"no-retention" help:"remove the topics' retention limits, so that old records stay"`
 	NoGroups      bool   `param:"no-groups" help:"leave consumer groups unchanged"`

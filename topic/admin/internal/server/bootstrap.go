@@ -10,13 +10,13 @@ import (
 )
 
 type bootstrapIn struct {
-	Expect int `param:"expect" help:"least <number> of nodes to wait for, without observers (default 3)"`
+	Expect int `param:"expect" help:"minimum <number> of nodes to wait for, not counting observers (default 3)"`
 }
 
 func bootstrapOp() *Op {
 	o := unary("bootstrap", "POST /bootstrap", Change, (*Server).bootstrap,
 		"create the cluster from the nodes that wait to join it\n"+
-			"Run it once, on the first day or after the loss of every disk. It changes nothing while discovery shows a member. "+
+			"Run it once, for a new cluster or after the loss of every disk. It changes nothing if the nodes can discover an existing member. "+
 			"Keep it out of start scripts: new nodes that discover only each other would create a second cluster.").
 		command("init", printBootstrap).op()
 	o.local = true

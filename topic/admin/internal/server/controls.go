@@ -21,7 +21,7 @@ func controlOps() []declaration {
 			command("queue pause", func(w io.Writer, in queueRef, _ empty) {
 				fmt.Fprintf(w, "paused %s\n", in.Queue)
 			}).op().needs(auth.Alter).form(queuePage),
-		unary("resumeQueue", "POST "+queuePath+"/resume", Change, controlling((*stele.Queue).Resume), "end the pause of a queue").
+		unary("resumeQueue", "POST "+queuePath+"/resume", Change, controlling((*stele.Queue).Resume), "resume a paused queue").
 			command("queue resume", func(w io.Writer, in queueRef, _ empty) {
 				fmt.Fprintf(w, "resumed %s\n", in.Queue)
 			}).op().needs(auth.Alter).form(queuePage),
@@ -36,7 +36,7 @@ func controlOps() []declaration {
 
 		// Schedulers.
 		unary("addScheduled", "POST /schedules/{store}/entry", Change, (*Server).addScheduled,
-			"schedule a record, once or repeatedly\nIt replaces the waiting one with the same ID.").
+			"schedule a record, once or repeatedly\nThis replaces any scheduled record with the same ID.").
 			effect((*Server).addScheduledEffect).command("schedule add", func(w io.Writer, in addScheduledIn, a api.Added) {
 			if a.Added {
 				fmt.Fprintf(w, "scheduled %q\n", in.ID)
@@ -45,7 +45,7 @@ func controlOps() []declaration {
 			}
 		}).op().needs(auth.Write, onTopics(auth.Write, "topic")),
 		unary("cancelScheduled", "DELETE /schedules/{store}/entry", Change, (*Server).cancelScheduled,
-			"remove a scheduled or recurring record\nA program that declares a recurring one adds it again when it starts.").
+			"remove a scheduled or recurring record\nA program that declares a recurring record adds it again when it starts.").
 			effect((*Server).cancelScheduledEffect).command("schedule cancel", func(w io.Writer, in idIn, _ empty) {
 			fmt.Fprintf(w, "canceled %q\n", in.ID)
 		}).op().confirm("store").
@@ -82,9 +82,9 @@ type addScheduledIn struct {
 	Topic    string        `param:"topic,required" help:"<name> of the topic that gets the record"`
 	Key      string        `param:"key,private" help:"<text> of the record's key"`
 	Value    string        `param:"value,private" help:"<text> of the record's value"`
-	After    time.Duration `param:"after" help:"<duration> until it is due (default: at once)"`
-	At       time.Time     `param:"at" help:"RFC 3339 <time> at which it is due"`
-	Repeat   string        `param:"repeat" help:"<rule> by which it recurs, such as '@every 10m' or 'CRON_TZ=Europe/Berlin 0 9 * * *'"`
+	After    time.Duration `param:"after" help:"<duration> until the record is due (default: at once)"`
+	At       time.Time     `param:"at" help:"RFC 3339 <time> at which the record is due"`
+	Repeat   string        `param:"repeat" help:"<rule> by which the record repeats, such as '@every 10m' or 'CRON_TZ=Europe/Berlin 0 9 * * *'"`
 	IfAbsent bool          `param:"if-absent" help:"change nothing if a record with the ID is waiting"`
 }
 

@@ -23,7 +23,7 @@ func attachmentOps() []declaration {
 			command("attach", nil).
 			op().needs(auth.Read, onTopics(auth.Write, "child"), onTopics(auth.Alter, "child")),
 		unary("detach", "DELETE /topics/{topic}/attachments/{child}", Change, (*Server).detach,
-			"stop copying to a child topic\nWaiting records are not copied.").
+			"stop copying to a child topic\nRecords that have not been copied yet never reach the child.").
 			effect((*Server).detachEffect).command("detach", nil).op().confirm("child").needs(auth.Describe, onTopics(auth.Alter, "child")),
 		unary("listAttachments", "GET /topics/{topic}/attachments", Describe, (*Server).listAttachments,
 			"list a topic's parent or children, with their lag").
@@ -35,7 +35,7 @@ func attachmentOps() []declaration {
 
 type attachIn struct {
 	childRef
-	Delay time.Duration `param:"delay" help:"<duration> that each record waits"`
+	Delay time.Duration `param:"delay" help:"<duration> that each record waits before it is copied"`
 }
 
 func (s *Server) attach(ctx context.Context, in attachIn) (api.OrderAnswer, error) {

@@ -30,7 +30,8 @@ func groupOps() []declaration {
 					fmt.Fprintln(w, name)
 				}
 			}),
-		unary("describeGroup", "GET /groups/{group}", Describe, (*Server).describeGroup, "show a group's owners, offsets and lag").
+		unary("describeGroup", "GET /groups/{group}", Describe, (*Server).describeGroup,
+			"show a group's offsets and lag, and which consumer owns each partition").
 			command("group describe", printGroup),
 		unary("resetGroup", "POST /groups/{group}/reset", Change, (*Server).resetGroup,
 			"set the offsets of a group that has no members\n"+
@@ -96,7 +97,7 @@ func (s *Server) deleteGroup(ctx context.Context, in groupRef) (api.OrderAnswer,
 type resetIn struct {
 	groupRef
 	Topic     string  `param:"topic,required" help:"<name> of the topic"`
-	To        string  `param:"to,required" help:"<position>: start, end, an offset or an RFC 3339 time; or one for each partition that moves, as in 0=12,1=15"`
+	To        string  `param:"to,required" help:"<position>: start, end, an offset or an RFC 3339 time; or positions for single partitions, as in 0=12,1=15"`
 	Partition *uint32 `param:"partition" help:"<number> of the partition (default all)"`
 }
 

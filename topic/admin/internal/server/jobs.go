@@ -21,11 +21,12 @@ func jobOps() []declaration {
 			"list a queue's waiting dead letters with their errors").
 			command("queue dead-letters", printLetters),
 		unary("redrive", "POST "+queuePath+"/redrive", Change, (*Server).redrive,
-			"send dead letters back to their queue\nBy default it sends all that wait. Each letter is sent once, so it is safe to repeat.").
+			"send dead letters back to their queue\nDead letters are jobs that were rejected or ran out of attempts. "+
+				"By default, all waiting dead letters are sent. Each is sent only once, so a redrive is safe to repeat.").
 			effect((*Server).redriveEffect).command("queue redrive", printRedriven).
 			op().confirm("queue").needs(auth.Read, onTopics(auth.Write, "topic")).form(lettersPage),
 		unary("discard", "POST "+queuePath+"/discard", Change, (*Server).discard,
-			"give up dead letters\nThey no longer wait, and cannot be redriven. Choose them by offset, key or error, or take all.").
+			"drop dead letters without retrying them\nThey can then no longer be redriven. Select them by offset, key or error, or select all.").
 			effect((*Server).discardEffect).command("queue discard", printDiscarded).
 			op().confirm("queue").needs(auth.Read, onTopics(auth.Write, "topic")).form(lettersPage),
 	)

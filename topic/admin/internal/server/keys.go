@@ -26,7 +26,7 @@ func keyOps() []declaration {
 
 type changeKeyIn struct {
 	keyIn
-	IfRevision *kv.Revision `param:"if-revision" help:"change it only if it has this <revision>; 0: only if it is absent"`
+	IfRevision *kv.Revision `param:"if-revision" help:"change the key only if it has this <revision>; 0 means only if the key does not exist"`
 }
 
 // current returns the key's entry, whose revision is 0 if it is absent, or the conflict with IfRevision.

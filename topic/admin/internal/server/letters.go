@@ -17,8 +17,8 @@ const lettersPage = queuePage + "&state=dead"
 
 // A letterFilter selects dead letters. The zero value selects all.
 type letterFilter struct {
-	Key   *string `param:"key,private" help:"only the letters with this <key>"`
-	Error string  `param:"error,private" help:"only the letters whose error contains this <text>"`
+	Key   *string `param:"key,private" help:"select only the dead letters with this <key>"`
+	Error string  `param:"error,private" help:"select only the dead letters whose error contains this <text>"`
 }
 
 func (f letterFilter) selectsAll() bool { return f == letterFilter{} }
@@ -186,7 +186,7 @@ func (s *Server) redriveEffect(ctx context.Context, in chosenLetters) (api.Effec
 
 type discardIn struct {
 	chosenLetters
-	All bool `param:"all" help:"discard all letters that wait"`
+	All bool `param:"all" help:"discard all waiting dead letters"`
 }
 
 func (in discardIn) check() error {

@@ -20,15 +20,16 @@ func memberOps() []declaration {
 		bootstrapOp(),
 		unary("listMembers", "GET /members", Describe, (*Server).members, "list the members and the replica moves in progress"),
 		unary("planStop", "GET /members/{member}/stop", Describe, (*Server).planStop,
-			"say whether a node can stop now, and what would go offline"),
+			"check whether a node can stop now, and what would go offline"),
 		unary("planDecommission", "GET"+leave, Describe, (*Server).planDecommission, "show the steps of a decommission, and what blocks them"),
 		unary("decommission", "POST"+leave, Change, (*Server).decommission,
 			"remove a node from the cluster\n"+
 				"Its replicas move to the others, and its directory can never return. If repeated, it returns the progress.").
 			effect((*Server).decommissionEffect).op().status(http.StatusAccepted).confirm("member").form(overviewPage),
 		unary("cancelDecommission", "DELETE"+leave, Change, (*Server).cancelDecommission, "cancel a decommission").op().form(overviewPage),
-		unary("promote", "POST /members/{member}/promote", Change, (*Server).promote, "give a node its vote, or say why it has none yet\n"+
-			"A node asks for its vote itself, every two seconds, unless it is an observer.").command("promote", printDone),
+		unary("promote", "POST /members/{member}/promote", Change, (*Server).promote,
+			"let a node vote on the metadata, or show why it cannot vote yet\n"+
+				"This is rarely needed: every node except an observer requests it every two seconds.").command("promote", printDone),
 		unary("transferMetadata", "POST /metadata/leader", Change, (*Server).transferMetadata, "transfer the metadata's leadership"),
 		unary("transferPartition", "POST /topics/{topic}/leader", Change, (*Server).transferPartition,
 			"transfer a partition's leadership, temporarily"),
@@ -70,7 +71,7 @@ func (s *Server) localMembers() api.ClusterAnswer {
 
 type planIn struct {
 	memberRef
-	Force bool `param:"force" help:"go on with fewer than three voters, and without a node that is dead"`
+	Force bool `param:"force" help:"proceed even if fewer than three voters remain, and do not wait for a dead node"`
 }
 
 type decommissionIn struct {
@@ -183,7 +184,7 @@ func (s *Server) promote(ctx context.Context, in memberRef) (api.OrderAnswer, er
 }
 
 type transferIn struct {
-	To string `param:"to" help:"<name> of the node that is to lead"`
+	To string `param:"to" help:"<name> of the node that becomes the leader"`
 }
 
 func (s *Server) transferMetadata(ctx context.Context, in transferIn) (api.OrderAnswer, error) {

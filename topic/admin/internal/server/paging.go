@@ -13,9 +13,9 @@ import (
 
 // paging selects a page of a listing.
 type paging struct {
-	N        int    `param:"n" max:"1000" help:"largest <number> of items (default 50)"`
+	N        int    `param:"n" max:"1000" help:"maximum <number> of items to list (default 50)"`
 	Cursor   string `param:"cursor,private" help:"continue at the <cursor> of the previous page"`
-	MaxBytes Bytes  `param:"max-bytes" help:"cut keys, values and headers short at this <size> (default none)"`
+	MaxBytes Bytes  `param:"max-bytes" help:"truncate keys, values and headers to this <size> (default: no limit)"`
 }
 
 func (p paging) limit() int { return cmp.Or(p.N, 50) }

@@ -22,7 +22,8 @@ func progressOps() []declaration {
 			"list all consumer groups, the largest lag first\nIt needs no quorum: it adds up what the reachable members report.").
 			command("groups", printGroupLags),
 		unary("skipRecord", "POST /groups/{group}/skip", Change, (*Server).skipRecord,
-			"skip the record at which a group is stuck\nIt is refused unless that is the group's next record, so it is safe to repeat.").
+			"skip the record at which a group is stuck\n"+
+				"The offset must be the group's next record, so repeating this never skips a second record.").
 			effect((*Server).skipEffect).command("group skip", printDone).op().confirm("group").needs(auth.Alter).form(groupPage),
 	}
 }

@@ -44,7 +44,8 @@ func queueOps() []declaration {
 		unary("createQueue", "POST "+queuePath, Change, (*Server).createQueue, "create a queue").
 			command("queue create", nil).op().needs(auth.Create, queueSettingNeeds),
 		unary("configureQueue", "PATCH "+queuePath, Change, (*Server).configureQueue,
-			"change some of a queue's settings\nThe others are written back as they were read, and 0 or an empty text selects the default.\n"+
+			"change some of a queue's settings\nOmitted settings are read and written back unchanged. "+
+				"0 or an empty value selects the default.\n"+
 				"A program that declares the queue with EnsureQueue no longer manages a setting that is changed here.").
 			effect((*Server).configureQueueEffect).command("queue configure", printFields).op().confirm("queue").
 			needs(auth.Alter, queueSettingNeeds).form(queuePage).showing("describeQueue"),

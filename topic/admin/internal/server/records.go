@@ -56,7 +56,7 @@ type consumeIn struct {
 	Partition uint32 `param:"partition" help:"<number> of the partition"`
 	From      origin `param:"from" help:"<position>: start (default), end, an offset, -N for the last N, an RFC 3339 time, or a time such as '1h ago'"`
 	limit
-	Follow bool `param:"follow" help:"wait for more at the end"`
+	Follow bool `param:"follow" help:"keep waiting for new records after the last one"`
 }
 
 type limit struct {

@@ -35,7 +35,7 @@ func recurringOps() []declaration {
 				table(w, "NAME RULE STATE PENDING NEXT LAST-DUE LAST-RUN TOOK RESULT", all, recurringRow)
 			}).op().needsOnly(toReadRecurring),
 		unary("runRecurring", "POST /recurring/{name}/run", Change, (*Server).runRecurring,
-			"run a recurring job now\nIts schedule stays as it is. It does not wait for the run.").
+			"run a recurring job now\nThe job's schedule is unchanged. This returns without waiting for the run.").
 			command("recurring run", func(w io.Writer, in runRecurringIn, _ api.RequestedRun) {
 				fmt.Fprintf(w, "queued a run of %s; `stele recurring list` shows its result\n", in.Name)
 			}).op().needsOnly(toRunRecurring),
@@ -43,7 +43,7 @@ func recurringOps() []declaration {
 }
 
 type listRecurringIn struct {
-	Team string `param:"team" help:"<name> of the only team to list (default all jobs)"`
+	Team string `param:"team" help:"<name> of a team, to list only that team's jobs (default all jobs)"`
 }
 
 // recurringTeams returns the team with a name. Without one, it returns all that have a scheduler, and the empty one.

@@ -15,24 +15,24 @@ import (
 // in its tag "sets".
 type (
 	topicSettings struct {
-		KeepAge             *time.Duration `param:"keep-age" sets:"Retention.Age" help:"remove records older than this <duration>; 0: none"`
-		KeepBytes           *Bytes         `param:"keep-bytes" sets:"Retention.Bytes" help:"remove a partition's oldest records beyond this <size>; 0: none"`
+		KeepAge             *time.Duration `param:"keep-age" sets:"Retention.Age" help:"remove records older than this <duration>; 0 means no limit"`
+		KeepBytes           *Bytes         `param:"keep-bytes" sets:"Retention.Bytes" help:"remove a partition's oldest records beyond this <size>; 0 means no limit"`
 		Compact             *bool          `param:"compact" help:"keep only the latest record of each key"`
-		TombstoneAge        *time.Duration `param:"tombstone-age" help:"<duration> for which compaction keeps tombstones"`
+		TombstoneAge        *time.Duration `param:"tombstone-age" help:"<duration> for which compaction keeps tombstones, the records that delete a key"`
 		MinCompactionLag    *time.Duration `param:"min-compaction-lag" help:"<duration> for which compaction keeps every record"`
 		MaxCompactionLag    *time.Duration `param:"max-compaction-lag" help:"longest <duration> until new records are compacted"`
 		DeduplicationWindow *time.Duration `param:"deduplication-window" help:"<duration> for which message IDs are remembered"`
 		MaxBatchBytes       *Bytes         `param:"max-batch-bytes" max:"16777216" help:"largest <size> of a batch"`
 		MaxRecordBytes      *Bytes         `param:"max-record-bytes" max:"16777216" help:"largest <size> of a record"`
-		Properties          *string        `param:"properties,empty" help:"<text> that is stored with the topic, as for Kafka's clients"`
+		Properties          *string        `param:"properties,empty" help:"<text> to store with the topic, such as settings from Kafka clients"`
 	}
 	queueSettings struct {
-		Visibility     *time.Duration `param:"visibility" help:"<duration> of a lease (default 30s)"`
-		DeadLetter     *string        `param:"dead-letter,empty" help:"<topic> for rejected and exhausted jobs (default none)"`
+		Visibility     *time.Duration `param:"visibility" help:"how long a received job is hidden from other workers: the <duration> of a lease (default 30s)"`
+		DeadLetter     *string        `param:"dead-letter,empty" help:"<topic> for jobs that were rejected or ran out of attempts (default none)"`
 		MaxAttempts    *int           `param:"max-attempts" max:"2147483647" help:"<number> of deliveries before a job is dead-lettered (default 5)"`
 		RetryDelay     *time.Duration `param:"retry-delay" help:"<duration> before the first retry"`
 		MaxRetryDelay  *time.Duration `param:"max-retry-delay" help:"longest <duration> before a retry"`
-		Timeout        *time.Duration `param:"handler-timeout" help:"longest <duration> of one call of a handler; 0: an hour or the visibility, if longer"`
+		Timeout        *time.Duration `param:"handler-timeout" help:"longest <duration> of one call of a handler; 0 means an hour, or the visibility if that is longer"`
 		DeleteFinished *bool          `param:"delete-finished" help:"delete records from the topic once all its queues have finished their jobs"`
 	}
 )

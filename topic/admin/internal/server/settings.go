@@ -18,7 +18,7 @@ func settingsOps() []declaration {
 			command("settings", printFields),
 		unary("configureTopic", "PATCH /topics/{topic}/settings", Change, (*Server).configureTopic,
 			"change some of a topic's settings\n"+
-				"The others stay, and 0 selects the default. Shorter retention, or compaction, removes\nrecords within seconds.").
+				"Omitted settings are unchanged, and 0 selects the default. Shorter retention, or compaction, removes\nrecords within seconds.").
 			effect((*Server).configureTopicEffect).command("configure", printFields).
 			op().confirm("topic").needs(auth.Alter).form(topicPage).showing("topicSettings"),
 		unary("listPartitions", "GET /topics/{topic}/partitions", Describe, (*Server).listPartitions,
@@ -104,7 +104,7 @@ type moveIn struct {
 	topicRef
 	Partition uint32 `param:"partition,required" help:"<number> of the partition"`
 	From      string `param:"from,required" help:"<name> of the node that has the replica"`
-	To        string `param:"to,required" help:"<name> of the node that gets it"`
+	To        string `param:"to,required" help:"<name> of the node that receives the replica"`
 }
 
 func (s *Server) moveReplica(ctx context.Context, in moveIn) (api.OrderAnswer, error) {

@@ -20,7 +20,7 @@ import (
 )
 
 type storeRef struct {
-	Store string `param:"store" help:"<name> of the store, as it was opened"`
+	Store string `param:"store" help:"<name> under which the program opened the store"`
 }
 
 func storeOps() []declaration {
@@ -37,7 +37,8 @@ func storeOps() []declaration {
 		unary("getKey", "GET /kv/{store}/entry", Read, (*Server).getKey, "read the value of a key").
 			command("kv get", func(w io.Writer, _ keyIn, e api.Entry) { fmt.Fprintf(w, "%s%s\n", or(e.Value, ""), e.Value64) }),
 		unary("deleteKeys", "DELETE /kv/{store}/entries", Change, (*Server).deleteKeys,
-			"delete the keys that begin with a prefix\nUp to 10,000 keys and 4 MiB go in one change, and more in several.").
+			"delete the keys that begin with a prefix\nUp to 10,000 keys and 4 MiB are deleted atomically. "+
+				"A larger deletion takes several steps.").
 			effect((*Server).deleteKeysEffect).command("kv delete", func(w io.Writer, _ deleteKeysIn, d api.DeletedKeys) {
 			fmt.Fprintf(w, "keys deleted: %d\n", d.Deleted)
 		}).op().confirm("store").
@@ -48,7 +49,7 @@ func storeOps() []declaration {
 		unary("getLease", "GET /leases/{store}/entry", Read, (*Server).getLease, "show who holds a lease").
 			command("lease get", func(w io.Writer, _ leaseIn, l api.Lease) { table(w, leaseColumns, []api.Lease{l}, leaseRow) }),
 		unary("breakLease", "POST /leases/{store}/break", Change, (*Server).breakLease,
-			"take a lease from its holder\nIt can no longer be renewed, and passes on when it is released or expires.").
+			"take a lease from its holder\nThe holder can no longer renew the lease. Others can acquire it once it is released or expires.").
 			effect((*Server).breakLeaseEffect).command("lease break", printBroken).op().confirm("store").needs(auth.Write).form(leasePage),
 
 		unary("listScheduled", "GET /schedules/{store}/entries", Read, (*Server).listScheduled,
@@ -198,8 +199,8 @@ func (s *Server) getLease(ctx context.Context, in leaseIn) (api.Lease, error) {
 
 type breakIn struct {
 	leaseIn
-	Token uint64 `param:"token" help:"break it only if its holder has this fencing <token>"`
-	Force bool   `param:"force" help:"free it at once, so that a live holder may work beside the next"`
+	Token uint64 `param:"token" help:"break the lease only if its holder has this fencing <token>"`
+	Force bool   `param:"force" help:"free the lease at once, even though the old holder may still be working when the next one starts"`
 }
 
 func (s *Server) breakLease(ctx context.Context, in breakIn) (api.BrokenLease, error) {

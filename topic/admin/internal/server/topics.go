@@ -35,7 +35,7 @@ func topicOps() []declaration {
 			"delete a topic\nWithout a grace period, its records, queues and offsets are destroyed at once.").
 			effect((*Server).deleteTopicEffect).op().confirm("topic").needs(auth.Delete).form(overviewPage),
 		unary("undeleteTopic", "POST /topics/{topic}/undelete", Change, (*Server).undeleteTopic,
-			"bring back a topic that was deleted with a grace period").command("undelete", printUndeleted).op().needs(auth.Delete).form(topicPage),
+			"restore a deleted topic during its grace period").command("undelete", printUndeleted).op().needs(auth.Delete).form(topicPage),
 		unary("resizeTopic", "PUT /topics/{topic}/size", Change, (*Server).resizeTopic, "add partitions or change the replica count").
 			effect((*Server).resizeEffect).op().needs(auth.Alter),
 		unary("setRetention", "PUT /topics/{topic}/retention", Change, (*Server).setRetention, "replace a topic's retention limits").
