@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/daemon"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 )
 
 func TestEveryCommandIsInOneGroup(t *testing.T) {
@@ -27,6 +28,8 @@ func TestEveryCommandIsInOneGroup(t *testing.T) {
 }
 
 func TestHelpFitsIn100Columns(t *testing.T) {
+	longtest.SkipSlow(t)
+
 	// The default of -peers is a single word that is wider than that.
 	peers := fmt.Sprintf("(default %q)", daemon.LocalPeers)
 
