@@ -18,6 +18,9 @@ const handOverPoll = time.Second
 
 // emptyLimit is how long a node that holds nothing waits for its removal, which normally takes a little
 // longer than the notice to load balancers. Without the removal, it is listed as down for ten minutes.
+//
+// An empty node cannot skip that notice, because it takes writes for other nodes' partitions. Nor can it stop before
+// its removal, because the leader must first hear from it that those writes have ended.
 const emptyLimit = 15 * time.Second
 
 // HandOver follows the departure of a disposable member that is stopping.
