@@ -109,7 +109,8 @@ func (p *planner) checkZones(policy planPolicy) error {
 	capacity := capacityFor(node.disk, node.bytes+bytes)
 	growth := capacity - node.disk.Capacity
 	newDisk := capacity + node.disk.Reserve
-	return fmt.Errorf("%d partition(s) wait for room, such as %s/%d: add %s to %s, or add a node in its zone that has %s free once it has started",
+	return fmt.Errorf("%d partition(s) wait for room, such as %s/%d: "+
+		"add %s to %s, or add a node in its zone that has %s free once it has started",
 		count, first.topic.Name, first.part.Index, inMiB(growth), node.name, inMiB(newDisk))
 }
 
