@@ -231,13 +231,20 @@ func (s *Service) awaitSync(ctx context.Context, w *spool.Write, size int64) (er
 		err = raftlog.UnknownCause(ctx)
 
 		// The items are still written, so they still count.
-		if s.host.Go(func() { _ = s.awaitSync(context.Background(), w, size) }) {
+		if s.host.Go(func() { s.awaitAbandoned(w, size) }) {
 			return err
 		}
 	}
 
 	s.unsynced.Release(size)
 	return err
+}
+
+// awaitAbandoned is awaitSync for a write whose caller has given up.
+func (s *Service) awaitAbandoned(w *spool.Write, size int64) {
+	if s.awaitSync(context.Background(), w, size) == nil {
+		s.limiterFor("", ext.Partition{}, false).NoteAvailable() // of the local disk
+	}
 }
 
 // awaitDelivery waits for d until ctx ends, or for CallTimeout if ctx has no deadline.

@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/since"
+	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/access"
 	"github.com/stelelog/stele/topic/internal/deliver/outbox"
@@ -419,9 +420,25 @@ func (p *pool) setSent(b *commitBatch, sent bool) (items [][]copystate.Item) {
 	return items
 }
 
+// seemsAvailable reports whether a commit has succeeded, or only load explains why its callers gave up. A commit
+// ends with its last caller, so a late response is never seen, and only the metadata shows an outage.
+func (p *pool) seemsAvailable(r result) bool {
+	_, full := errors.AsType[*raftlog.DiskFullError](r.err)
+	if full || !errors.Is(r.err, context.Canceled) {
+		return r.err == nil
+	}
+
+	meta := p.base.service.env.Meta
+	leader, _ := meta.Leader()
+	return leader != 0 && !slices.ContainsFunc(meta.Members(), func(m metastore.Member) bool { return m.Liveness.Down() })
+}
+
 // finish gives the result to the members that are not withdrawn.
 func (p *pool) finish(b *commitBatch, r result) {
 	b.cancel()
+	if p.seemsAvailable(r) {
+		p.limiter.NoteAvailable()
+	}
 
 	p.mu.Lock()
 	defer p.mu.Unlock()

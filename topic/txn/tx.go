@@ -258,6 +258,9 @@ func (tx *Tx) start(ctx context.Context) (err error) {
 
 	started := t.service.host.Go(func() {
 		a.settle(t.service, tx.input, t.confirmAndDecide(r, a.targets))
+		if a.err == nil {
+			t.limiter.NoteAvailable()
+		}
 		t.endTurn()
 		close(a.done)
 	})

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
@@ -21,6 +22,8 @@ type Limiter struct {
 	monitor *Monitor
 	life    context.Context
 	what    string
+
+	available atomic.Int64 // the time of the last NoteAvailable, in Unix nanoseconds
 
 	mu        sync.Mutex
 	rule      rule
@@ -50,7 +53,7 @@ type waiter struct {
 type Ticket struct {
 	limiter  *Limiter
 	call     call
-	deadline time.Time
+	deadline time.Time // zero if the call has none; the rule then does not know of the call
 }
 
 // Admit waits until a call may begin. The caller must then call Done or Discard on the Ticket, once. A call
@@ -58,15 +61,15 @@ type Ticket struct {
 //
 // If ctx ends during the wait, the error matches ctx.Err() and has the outcome Retry.
 func (l *Limiter) Admit(ctx context.Context) (Ticket, error) {
-	if l == nil || ctx == nil {
-		return Ticket{}, nil
-	}
-	deadline, ok := ctx.Deadline()
-	if !ok || ctx.Err() != nil {
+	if l == nil || ctx == nil || ctx.Done() == nil || ctx.Err() != nil {
 		return Ticket{}, nil
 	}
 
 	now := clock.System().Now()
+	deadline, ok := ctx.Deadline()
+	if !ok {
+		return Ticket{limiter: l, call: call{admitted: now}}, nil
+	}
 	timeout := deadline.Sub(now)
 
 	l.mu.Lock()
@@ -104,7 +107,7 @@ func (l *Limiter) Usage() float64 {
 
 // Join counts a call that another Limiter has admitted. It does not wait.
 func (l *Limiter) Join(other Ticket) Ticket {
-	if l == nil || other.limiter == nil {
+	if l == nil || other.deadline.IsZero() {
 		return Ticket{}
 	}
 
@@ -145,8 +148,9 @@ func (l *Limiter) wait(ctx context.Context, place *list.Element) (Ticket, error)
 	}
 
 	// No call has succeeded, so this may be an outage. The admitted calls know more about its cause.
-	return Ticket{}, raftlog.Retry(fmt.Errorf("the call was not sent, because %s is overloaded or unavailable; an earlier call failed with: %w",
-		l.what, wire.WithoutOutcome(lastLate)))
+	err := fmt.Errorf("the call was not sent, because %s is overloaded or unavailable; an earlier call failed with: %w",
+		l.what, wire.WithoutOutcome(lastLate))
+	return Ticket{}, raftlog.Retry(err)
 }
 
 // A shedError is the error of a call whose context ended while other calls took all capacity.
@@ -174,6 +178,10 @@ func (t Ticket) Done(err error) {
 		return
 	}
 	now := clock.System().Now()
+	if t.deadline.IsZero() {
+		l.noteUnlimited(t.call.admitted, now, err)
+		return
+	}
 	waited := t.call.timeout - t.deadline.Sub(now)
 
 	l.mu.Lock()

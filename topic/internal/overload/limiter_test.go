@@ -265,3 +265,36 @@ func TestOnlyLastingOverloadIsAProblem(t *testing.T) {
 		require.Empty(t, s.problems.Own())
 	})
 }
+
+func TestOnlyManyAbandonedCallsAreAProblem(t *testing.T) {
+	for name, row := range map[string]struct {
+		abandoned, succeeded int // per second
+		waited               time.Duration
+		problems             int
+	}{
+		"all":               {20, 0, time.Second, 1},
+		"half":              {20, 20, time.Second, 1},
+		"a small share":     {20, 200, time.Second, 0},
+		"one caller":        {1, 0, time.Second, 0},
+		"impatient callers": {20, 0, onset / 2, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(t *testing.T, s *server) {
+				for range 80 {
+					for range row.abandoned {
+						s.monitor.NoteAbandoned("the server", row.waited)
+					}
+					for range row.succeeded {
+						s.monitor.NoteSuccess()
+					}
+					time.Sleep(time.Second)
+				}
+				require.Len(t, s.problems.Own(), row.problems)
+				require.Zero(t, s.monitor.Shed())
+
+				time.Sleep(lapse)
+				require.Empty(t, s.problems.Own())
+			})
+		})
+	}
+}

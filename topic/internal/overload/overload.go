@@ -11,9 +11,11 @@
 // Only independent calls of the host pass a Limiter. Calls that have an order, and the library's own writes such as
 // lease renewals, go directly to the queues, which the Limiter keeps short for them.
 //
-//	rule.go     when to limit, and to how many calls; no clock and no lock
-//	limiter.go  the calls that wait
-//	bytes.go    the limit on bytes in flight, for senders that slow down instead of shedding
+//	rule.go       when to limit, and to how many calls; no clock and no lock
+//	limiter.go    the calls that wait
+//	abandoned.go  the overload of calls that no Limiter protects
+//	name.go       what errors call a partition or a store
+//	bytes.go      the limit on bytes in flight, for senders that slow down instead of shedding
 package overload
 
 import (
@@ -24,7 +26,7 @@ import (
 	"github.com/stelelog/stele/internal/problem"
 )
 
-// lapse is the time without a shed call after which an overload has ended.
+// lapse is the time without shed or abandoned calls after which an overload has ended.
 const lapse = 15 * time.Second
 
 // A Monitor counts the calls that a node has shed, and lists lasting overload as a problem. It is safe for
@@ -33,6 +35,7 @@ type Monitor struct {
 	subject problem.Subject
 	tracker *problem.Tracker
 	shed    atomic.Uint64
+	counts  callCounts
 
 	mu    sync.Mutex
 	facts problem.Progress
@@ -57,7 +60,10 @@ func (m *Monitor) noteShed(now time.Time, detail string) {
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	m.failLocked(now, detail)
+}
 
+func (m *Monitor) failLocked(now time.Time, detail string) {
 	// Bursts that are far apart do not add up to a lasting overload.
 	if now.Sub(m.facts.LastFailure) > lapse {
 		m.facts = problem.Progress{}

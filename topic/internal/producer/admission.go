@@ -6,6 +6,7 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/overload"
 	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/record"
@@ -99,4 +100,36 @@ func (s *splitCall) runAdmitted(ctx context.Context, p *Producer) ([]record.Posi
 	positions, err := s.run(ctx, p)
 	p.finishAdmitted(a, err)
 	return positions, err
+}
+
+// noteResult tells the node's monitor how a blocking call has ended, whether or not it has passed a limiter.
+func (q *queue) noteResult(ctx context.Context, c *call, err error) {
+	env := q.p.env
+	switch {
+	case err == nil:
+		env.Overload.NoteSuccess()
+	case ctx.Err() != nil && errors.Is(err, ctx.Err()) && q.seemsAvailable():
+		env.Overload.NoteAbandoned(overload.Name(q.topic, q.Partition), env.Clock.Now().Sub(c.since))
+	}
+}
+
+// seemsAvailable reports whether nothing but load explains why the partition's calls are slow.
+func (q *queue) seemsAvailable() bool {
+	q.mu.Lock()
+	last := q.mu.last
+	q.mu.Unlock()
+	if last != nil {
+		return errors.Is(last, raftlog.ErrOverloaded)
+	}
+
+	leader := q.p.env.Router.Leader(q.Address, q.place)
+	if leader.Local != nil {
+		return true
+	}
+
+	// A producer that serves one request ends before an attempt times out, so only the metadata shows an outage.
+	meta := q.p.env.Meta
+	member, known := meta.Member(leader.Node)
+	metadataLeader, _ := meta.Leader()
+	return leader.Sure && known && !member.Liveness.Down() && metadataLeader != 0
 }

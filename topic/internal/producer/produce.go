@@ -426,6 +426,7 @@ func (p *Producer) sendAndHold(ctx context.Context, q *queue, c *call) (e result
 		q.cancel(ctx, c)
 		e = <-c.ready
 	}
+	q.noteResult(ctx, c, e.err)
 
 	hold = Hold{c.cohort}
 	led = c.led

@@ -162,6 +162,8 @@ func (sh *share) next(ctx context.Context) (r result) {
 		}
 		r = <-c.ready
 	}
+	sh.queue.noteResult(ctx, c, r.err)
+
 	sh.pieces = sh.pieces[1:]
 	c.free()
 	return r

@@ -114,7 +114,7 @@ func OpenLog(m *topic.Manager, t metastore.Topic) (*Log, error) {
 		host:     host,
 		topic:    t,
 		producer: p,
-		limiter:  host.Overload().NewLimiter(env.Life, t.Name),
+		limiter:  host.Overload().NewLimiter(env.Life, overload.Name(t.Name, commands)),
 	}, err
 }
 
