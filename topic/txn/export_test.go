@@ -33,6 +33,14 @@ func HoldOffers(of access.Pool[Tx]) (release func()) {
 	}
 }
 
+// AssumeLoad makes a pool's next commits wait for their predecessors as long as on a busy node.
+func AssumeLoad(of access.Pool[Tx]) {
+	w := &of.(*pool).shareWait
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.variation = maxShareWait
+}
+
 // MostSessions returns the most sessions that an idle pool keeps open at one coordinator.
 func MostSessions(of access.Pool[Tx]) (most int) {
 	s := &of.(*pool).sessions

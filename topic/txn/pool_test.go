@@ -98,7 +98,10 @@ func TestConcurrentTransactionsShareEntries(t *testing.T) {
 		time.Sleep(time.Second) // for the coordinators' elections
 		p.places = nil
 
-		// Commits take no virtual time, so only the scheduler would decide how many transactions arrive during one.
+		// Links have random delays, so a commit that opens a session can outlast the shortest wait of an idle pool.
+		txn.AssumeLoad(p.Pool)
+
+		// Queue all transactions first. Otherwise the scheduler decides how many arrive during one commit.
 		const callers = 256
 		write := func() {
 			_, err := p.write(f.Ctx, "a", 0, feature.Words("x")...)
