@@ -24,6 +24,7 @@ import (
 type natsSubject struct {
 	inProcess bool // clients connect through a pipe instead of TCP
 	processes bool // each server is a process, whose CPU and memory are not counted
+	remote    bool // clients have the same delay as servers
 
 	network
 	routes
@@ -44,6 +45,9 @@ func (s *natsSubject) Note(durable bool) string {
 	} else {
 		note += " over loopback TCP"
 	}
+	if s.remote {
+		note += ", with the servers' delay; Get asks any one replica, and is not linearizable"
+	}
 	if s.processes {
 		note += "; one process per server"
 	}
@@ -55,7 +59,13 @@ func (s *natsSubject) Note(durable bool) string {
 	return note + fmt.Sprintf("; readers are unreplicated pull consumers without acks that prefetch %d", natsPrefetch)
 }
 
+func (s *natsSubject) CallFromClient() { s.remote = true }
+
 func (s *natsSubject) Start(ctx context.Context, dir string, nodes, partitions int, durable bool) error {
+	if s.remote && s.inProcess {
+		return fmt.Errorf("a pipe has no delay, use nats-tcp: %w", errors.ErrUnsupported)
+	}
+
 	s.routes = newRoutes(nodes, partitions)
 	addrs, err := addresses(dir, 2*nodes)
 	if err != nil {
@@ -81,8 +91,14 @@ func (s *natsSubject) Start(ctx context.Context, dir string, nodes, partitions i
 		}
 	}
 
+	forClients := addrs[:nodes]
+	if s.remote {
+		if forClients, err = s.expose(forClients); err != nil {
+			return err
+		}
+	}
 	for i := range nodes {
-		if err := retry(ctx, natsTimeout, func(context.Context) error { return s.connect(i, addrs[i]) }); err != nil {
+		if err := retry(ctx, natsTimeout, func(context.Context) error { return s.connect(i, forClients[i]) }); err != nil {
 			return err
 		}
 	}

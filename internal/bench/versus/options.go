@@ -81,6 +81,9 @@ func (o *options) flags() *flag.FlagSet {
 	f.IntVar(&c.Keys, "keys", c.Keys, "in put, cas, get and rebuild modes, first fill the store with this `number` of keys, and use random ones")
 	f.IntVar(&c.Prefetch, "prefetch", c.Prefetch, "in transact-work mode, the `jobs` that each of Stele's nodes may lease ahead")
 	f.DurationVar(&c.Delay, "delay", c.Delay, "one-way delay between nodes")
+	f.BoolVar(&c.Client, "client", c.Client,
+		"in "+strings.Join(clientModes, ", ")+" modes, make the calls from a client, whose links also have -delay")
+	f.BoolVar(&c.Stale, "stale", c.Stale, "in get mode, let Stele's reads ask one replica instead of a quorum")
 	f.IntVar(&c.Nodes, "nodes", c.Nodes, "number of nodes and replicas")
 	f.Int64Var(&c.LoadBytes, "load-bytes", c.LoadBytes, "size of the backlog, in modes that have one")
 	f.IntVar(&c.Rate, "rate", c.Rate, "records per second in latency and coldread modes")
@@ -163,6 +166,8 @@ func validate(c result.Cell) error {
 		return fmt.Errorf("-codec is %q, want one of %s", c.Codec, names(codecs))
 	case c.Values != "" && c.Values != "json":
 		return fmt.Errorf("-values is %q, want json or nothing", c.Values)
+	case c.Client && c.HasSubject() && !slices.Contains(clientModes, c.Mode):
+		return fmt.Errorf("-mode is %q, want one of %s with -client", c.Mode, strings.Join(clientModes, ", "))
 	case c.Arrivals > 0 && (!slices.Contains(arrivalModes, c.Mode) || c.Batch != 1 || c.PeerBatch > 0):
 		return fmt.Errorf("-arrivals is %d, want no batching and a -mode of %s", c.Arrivals, strings.Join(arrivalModes, ", "))
 	}

@@ -68,6 +68,7 @@ func TestBadFlags(t *testing.T) {
 		"-codec gzip":                  `-codec is "gzip", want one of auto, s2, zstd`,
 		"-values xml":                  `-values is "xml"`,
 		"-arrivals 10 -mode cas":       "-arrivals is 10, want no batching and a -mode of produce",
+		"-client -mode idle":           `-mode is "idle", want one of produce, group`,
 		"stele":                        `unexpected argument "stele"`,
 	} {
 		_, err := planOf(flags)

@@ -39,6 +39,9 @@ var modes = map[string]func(*run, context.Context) error{
 	"limits":        (*run).limits,
 }
 
+// clientModes lists the modes that accept -client.
+var clientModes = []string{"produce", "group", "queue", "put", "cas", "get"}
+
 // A run measures one cell and fills in its result.
 type run struct {
 	result.Result
@@ -76,7 +79,17 @@ func (r *run) start(ctx context.Context) error {
 	if s, ok := r.subject.(*steleSubject); ok {
 		s.codec = codecs[r.Codec]
 		s.prefetch = r.Prefetch
+		s.stale = r.Stale
 	}
+
+	if r.Client {
+		remote, err := as[RemoteCaller](r.subject)
+		if err != nil {
+			return err
+		}
+		remote.CallFromClient()
+	}
+
 	r.Note = r.subject.Note(r.Durable)
 	if r.Delay > 0 {
 		d, err := as[Delayer](r.subject)

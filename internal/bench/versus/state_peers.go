@@ -64,7 +64,10 @@ func (k etcdKeys) Swap(ctx context.Context, key string, value []byte, revision u
 	return uint64(response.Header.Revision), nil
 }
 
-type natsKeys struct{ jetstream.KeyValue }
+type natsKeys struct {
+	jetstream.KeyValue
+	allowStale bool
+}
 
 func (s *natsSubject) OpenKeys(ctx context.Context) (keys Keys, err error) {
 	const bucket = "versus"
@@ -82,14 +85,26 @@ func (s *natsSubject) OpenKeys(ctx context.Context) (keys Keys, err error) {
 			return err
 		}
 		store, err := s.clients[leader].KeyValue(ctx, bucket)
-		keys = natsKeys{store}
+		keys = natsKeys{store, s.remote}
 		return err
 	})
 	return keys, err
 }
 
-func (natsKeys) Get(context.Context, string) ([]byte, error) {
-	return nil, fmt.Errorf("JetStream's reads ask no quorum: %w", errors.ErrUnsupported)
+func (k natsKeys) Get(ctx context.Context, key string) ([]byte, error) {
+	if !k.allowStale {
+		return nil, fmt.Errorf("JetStream's reads ask no quorum: %w", errors.ErrUnsupported)
+	}
+
+	// A replica that is behind does not have a new key yet.
+	entry, err := k.KeyValue.Get(ctx, key)
+	for errors.Is(err, jetstream.ErrKeyNotFound) {
+		entry, err = k.KeyValue.Get(ctx, key)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return entry.Value(), nil
 }
 
 func (k natsKeys) PutAll(ctx context.Context, pairs []keyValue) error {

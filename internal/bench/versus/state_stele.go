@@ -69,7 +69,7 @@ func (s *steleSubject) OpenKeys(ctx context.Context) (Keys, error) {
 	}
 	leader, err := s.leaderOf(ctx, store.Topic())
 	if err == nil {
-		store, err = kv.Open(ctx, s.nodes[leader], "versus", kv.Config{})
+		store, err = kv.Open(ctx, s.callers[leader], "versus", kv.Config{StaleReads: s.stale})
 	}
 	return steleKeys{store}, err
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"sync"
 	"time"
 
@@ -21,12 +22,16 @@ var codecs = map[string]stele.Codec{"auto": stele.CodecAuto, "s2": stele.CodecS2
 type steleSubject struct {
 	codec    stele.Codec
 	prefetch int
+	stale    bool
+	remote   bool // calls come from client
 
 	network
 	routes
 	configs   []stele.Config
 	nodes     []*stele.Node
-	producers []*stele.Producer // by node
+	client    *stele.Node
+	callers   []*stele.Node     // by node: the node itself, or client
+	producers []*stele.Producer // of callers
 	services  []*service.Service
 	gateway   int // the node of ProduceKeyed and Tail
 	creation  time.Duration
@@ -36,6 +41,10 @@ func (s *steleSubject) Note(bool) string {
 	compression := "without compression"
 	if s.codec != stele.CodecNone {
 		compression = "with the codec " + s.codec.String()
+	}
+	if s.remote {
+		return "Stele with default settings; one topic; one diskless client with an idempotent producer " + compression +
+			"; journal synced on a quorum before the ack; loopback TCP"
 	}
 	return "Stele with default settings; one topic; an idempotent producer " + compression +
 		" on each node, called in process; journal synced on a quorum before the ack; loopback TCP; " +
@@ -87,12 +96,10 @@ func (s *steleSubject) Start(ctx context.Context, dir string, nodes, partitions 
 		if _, err := node.ListGroups(ctx); err != nil {
 			return err
 		}
+	}
 
-		producer, err := node.NewProducer(stele.ProducerConfig{Codec: s.codec})
-		if err != nil {
-			return err
-		}
-		s.producers = append(s.producers, producer)
+	if err := s.openCallers(ctx, public); err != nil {
+		return err
 	}
 
 	start := time.Now()
@@ -106,6 +113,32 @@ func (s *steleSubject) Start(ctx context.Context, dir string, nodes, partitions 
 	s.gateway = s.follower(0)
 	s.creation = time.Since(start)
 	return err
+}
+
+func (s *steleSubject) CallFromClient() { s.remote = true }
+
+// openCallers chooses where the calls for each node are made, and creates the producers there.
+func (s *steleSubject) openCallers(ctx context.Context, addrs []string) (err error) {
+	s.callers = s.nodes
+	if s.remote {
+		s.client, err = stele.Connect(ctx, stele.ClientConfig{Cluster: "versus", Addrs: addrs})
+		if err != nil {
+			return err
+		}
+		s.callers = slices.Repeat([]*stele.Node{s.client}, len(s.nodes))
+	}
+
+	producers := map[*stele.Node]*stele.Producer{}
+	for _, caller := range s.callers {
+		if producers[caller] == nil {
+			producers[caller], err = caller.NewProducer(stele.ProducerConfig{Codec: s.codec})
+			if err != nil {
+				return err
+			}
+		}
+		s.producers = append(s.producers, producers[caller])
+	}
+	return nil
 }
 
 // createTopic retries a call that timed out, as a large topic's can on a busy machine.
@@ -197,6 +230,9 @@ func (s *steleSubject) Close() error {
 	var errs []error
 	for _, started := range s.services {
 		errs = append(errs, started.Stop(ctx))
+	}
+	if s.client != nil {
+		errs = append(errs, s.client.Close(ctx))
 	}
 	for _, node := range s.nodes {
 		errs = append(errs, node.Close(ctx))

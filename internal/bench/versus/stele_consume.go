@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync/atomic"
 
 	"github.com/stelelog/stele"
@@ -53,7 +54,16 @@ type steleGroup struct {
 
 func (s *steleSubject) NewGroup(ctx context.Context, name string, batch int) (Subscription, error) {
 	config := stele.ConsumerConfig{Group: name, Topics: []string{steleTopic}, MaxPollRecords: batch}
-	return &steleGroup{s.nodes, config}, s.nodes[0].ResetGroup(ctx, name, steleTopic, stele.FromStart())
+	if err := s.nodes[0].ResetGroup(ctx, name, steleTopic, stele.FromStart()); err != nil {
+		return nil, err
+	}
+
+	g := &steleGroup{s.callers, config}
+	if !s.remote {
+		return g, nil
+	}
+	backlog, err := g.Pending(ctx)
+	return &steleRunGroup{g, backlog}, err
 }
 
 func (g *steleGroup) Note() string {
@@ -90,16 +100,55 @@ func (g *steleGroup) Delete(ctx context.Context) error {
 	return g.nodes[0].DeleteGroup(ctx, g.config.Group)
 }
 
+// A steleRunGroup is a group with a single member, which calls Run.
+type steleRunGroup struct {
+	*steleGroup
+	backlog int64
+}
+
+func (g *steleRunGroup) Note() string {
+	return "a consumer group with one member, which calls Run and commits every 100 ms; joining, the last commit and leaving are measured"
+}
+
+// Work counts the backlog once the member has left, because Run commits in the background.
+func (g *steleRunGroup) Work(ctx context.Context, worker int, acked func(int)) error {
+	if worker > 0 {
+		<-ctx.Done() // returning would stop the measurement
+		return nil
+	}
+
+	consumer, err := g.nodes[0].NewConsumer(ctx, g.config)
+	if err != nil {
+		return err
+	}
+
+	running, stop := context.WithCancel(ctx)
+	defer stop()
+	var handled atomic.Int64
+	err = consumer.Run(running, func(context.Context, stele.ConsumerRecord) error {
+		if handled.Add(1) == g.backlog {
+			stop()
+		}
+		return nil
+	})
+	if closeErr := consumer.Close(ctx); closeErr != nil || handled.Load() < g.backlog {
+		return errors.Join(err, closeErr)
+	}
+
+	acked(int(g.backlog))
+	return nil
+}
+
 type steleQueue struct {
 	node    *stele.Node
 	name    string
-	handles []*stele.Queue // by node
+	handles []*stele.Queue // one for each node, or for the client
 	batch   int
 }
 
 func (s *steleSubject) NewQueue(ctx context.Context, name string, _, batch int, explicit bool) (Subscription, error) {
 	q := &steleQueue{node: s.nodes[0], name: name, batch: batch}
-	for _, node := range s.nodes {
+	for _, node := range slices.Compact(slices.Clone(s.callers)) {
 		handle, err := node.CreateQueue(ctx, steleTopic, name, stele.QueueConfig{})
 		if err != nil {
 			return nil, err
@@ -117,7 +166,7 @@ func (s *steleSubject) NewQueue(ctx context.Context, name string, _, batch int, 
 }
 
 func (q *steleQueue) Note() string {
-	return fmt.Sprintf("a queue with workers spread over the nodes; Receive with a limit of %d, then Ack, both synced; no prefetch", q.batch)
+	return fmt.Sprintf("a queue with workers on all calling nodes; Receive with a limit of %d, then Ack, both synced; no prefetch", q.batch)
 }
 
 func (q *steleQueue) Work(ctx context.Context, worker int, acked func(int)) error {
@@ -151,7 +200,7 @@ type steleRunQueue struct {
 }
 
 func (q *steleRunQueue) Note() string {
-	return "a queue with workers spread over the nodes; " +
+	return "a queue with workers on all calling nodes; " +
 		"each calls Run, which waits until a record's ack is synced before it handles the next; no prefetch"
 }
 

@@ -60,8 +60,8 @@ type Tailer interface {
 
 // A Subscriber tracks the progress of consumers in replicated state.
 type Subscriber interface {
-	// NewGroup creates a subscription with one worker per partition, which receives
-	// records in order and commits an offset after each batch.
+	// NewGroup creates a subscription with at most one active worker per partition, which
+	// receives records in order and commits their offsets.
 	NewGroup(ctx context.Context, name string, batch int) (Subscription, error)
 	// NewQueue creates a subscription whose workers share all partitions and
 	// acknowledge each record. If explicit is true, they must not use a handler API.
@@ -93,6 +93,12 @@ type LeaderStopper interface {
 // A Delayer can delay the traffic between its nodes. SetDelay is called before Start.
 type Delayer interface {
 	SetDelay(oneWay time.Duration)
+}
+
+// A RemoteCaller can make its calls from a client that is as far from the nodes as they are from
+// each other. CallFromClient is called before Start.
+type RemoteCaller interface {
+	CallFromClient()
 }
 
 // A CreateTimer reports the part of Start that it spent creating partitions and

@@ -47,6 +47,9 @@ func (r *run) subscribe(ctx context.Context, workers int, create func(Subscriber
 			note = s.Note()
 
 			limit := d - time.Duration(total.seconds*float64(time.Second))
+			if r.Client && r.Mode == "group" {
+				limit = time.Hour // a partial pass would charge a subject for all that it has prefetched
+			}
 			used, n, err := r.drain(ctx, s, workers, limit)
 			if err == nil {
 				err = s.Delete(ctx)

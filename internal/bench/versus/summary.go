@@ -54,6 +54,12 @@ func printSummary(w io.Writer, results []result.Result) {
 		if s.Delay > 0 {
 			fmt.Fprintf(w, " delay=%v", s.Delay)
 		}
+		if s.Stale {
+			fmt.Fprint(w, " stale")
+		}
+		if s.Client {
+			fmt.Fprint(w, " client")
+		}
 		if s.DiskLimit > 0 {
 			fmt.Fprintf(w, " disk-limit=%d", s.DiskLimit)
 		}

@@ -112,3 +112,36 @@ func TestSubjects(t *testing.T) {
 		})
 	}
 }
+
+func TestAClientsLinksAreDelayed(t *testing.T) {
+	longtest.Skip(t)
+	const delay = 5 * time.Millisecond
+
+	for _, subject := range []string{"stele", "nats-tcp"} {
+		t.Run(subject, func(t *testing.T) {
+			flags := "-client -partitions 2 -inflight 2 -load-bytes 20480 -warmup 0 -duration 100ms -subjects " + subject
+			o, err := defaultOptions().with(strings.Fields(flags + " -delay " + delay.String()))
+			require.NoError(t, err)
+			cells, err := o.cells()
+			require.NoError(t, err)
+
+			first := newRun(cells[0], t.TempDir())
+			err = within(t.Context(), time.Minute, first.start)
+			defer first.subject.Close()
+			require.NoError(t, err)
+
+			for _, mode := range clientModes {
+				r := newRun(cells[0], first.dir)
+				r.subject = first.subject
+				err := within(t.Context(), time.Minute, func(ctx context.Context) error { return modes[mode](r, ctx) })
+				require.NoError(t, err, mode)
+				require.Positive(t, r.Ops, mode)
+
+				// A write crosses four links from a client, and only two from the leader's node.
+				if mode == "produce" || mode == "put" {
+					require.Greater(t, r.P50us, 3.5*float64(delay.Microseconds()), mode)
+				}
+			}
+		})
+	}
+}

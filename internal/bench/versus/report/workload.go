@@ -96,6 +96,12 @@ func (w *workload) String() string {
 	if w.Codec != "" {
 		terms = append(terms, "codec "+w.Codec)
 	}
+	if w.Stale {
+		terms = append(terms, "stale reads")
+	}
+	if w.Client {
+		terms = append(terms, "from a client")
+	}
 	if w.Delay > 0 {
 		terms = append(terms, fmt.Sprintf("%g ms of delay", float64(w.Delay.Microseconds())/1e3))
 	}
@@ -146,7 +152,10 @@ func (w *workload) modeTerms() []string {
 	case "latency":
 		terms = []string{size, partitions, thousands(w.Rate) + " records/s"}
 	case "group":
-		terms = []string{size, partitions, "commit every " + thousands(w.Batch)}
+		terms = []string{size, partitions}
+		if !w.Client { // Stele's client commits by time
+			terms = append(terms, "commit every "+thousands(w.Batch))
+		}
 	case "queue":
 		terms = []string{size, partitions, count(w.Inflight, "worker"), "batches of " + thousands(w.Batch)}
 		if w.Sync {

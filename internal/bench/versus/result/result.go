@@ -31,6 +31,8 @@ type Cell struct {
 	Codec    string        `json:"codec,omitempty"`    // of Stele's producers; empty for none
 	Arrivals int           `json:"arrivals,omitempty"` // independent calls per second, instead of Inflight callers
 	Delay    time.Duration `json:"delay_ns,omitempty"` // one way, between nodes
+	Client   bool          `json:"client,omitempty"`   // calls come from a client, whose links also have Delay
+	Stale    bool          `json:"stale,omitempty"`    // Stele's reads ask one replica, as JetStream's do
 	Keys     int           `json:"keys,omitempty"`     // in the store; zero for 64 per writer
 	Prefetch int           `json:"prefetch,omitempty"` // jobs that each of Stele's nodes may lease ahead of its workers
 }
