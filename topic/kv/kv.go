@@ -28,6 +28,7 @@ import (
 	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/store/getbatch"
 	"github.com/stelelog/stele/topic/internal/store/kvstate"
 	"github.com/stelelog/stele/topic/internal/store/pebblestore"
 	"github.com/stelelog/stele/topic/internal/store/stores"
@@ -101,6 +102,7 @@ type Config struct {
 type Store struct {
 	handle *stores.Reference
 	stale  bool
+	gets   *getbatch.Batcher[kvstate.Item]
 }
 
 // Open returns the store with the given name, and creates it if it does not exist. The name
@@ -124,7 +126,10 @@ func Open(ctx context.Context, node *stele.Node, name string, cfg Config) (*Stor
 		return nil, err
 	}
 
-	s := &Store{handle.Follow(), cfg.StaleReads}
+	s := &Store{handle: handle.Follow(), stale: cfg.StaleReads}
+	readOne := func(ctx context.Context, key string) (kvstate.Item, error) { return s.readOne(ctx, key, s.stale) }
+	s.gets = getbatch.New(readOne, s.readBatch)
+
 	if cfg.HistoryBytes != 0 {
 		if _, err := s.propose(ctx, kvstate.Command{Type: kvstate.CommandConfigure, HistoryBytes: uint64(cfg.HistoryBytes)}); err != nil {
 			return nil, err
@@ -137,6 +142,7 @@ func Open(ctx context.Context, node *stele.Node, name string, cfg Config) (*Stor
 func (s *Store) Topic() string { return s.handle.Topic() }
 
 // Get returns a key's entry. If there is none, it returns the zero Entry and [ErrNotFound].
+// On a node without a replica of the store, concurrent calls on one Store share their requests.
 func (s *Store) Get(ctx context.Context, key string) (Entry, error) {
 	return s.get(ctx, key, s.stale)
 }
@@ -145,14 +151,40 @@ func (s *Store) get(ctx context.Context, key string, stale bool) (Entry, error) 
 	if err := checkKey("key", key, 1); err != nil {
 		return Entry{}, err
 	}
-	r, err := s.query(ctx, kvstate.Request{Type: kvstate.RequestGet, First: key}, stale)
-	if err != nil {
-		return Entry{}, err
+
+	// Reading a local copy is cheaper than batching.
+	batched := ctx != nil && stale == s.stale && !s.handle.Local() && s.handle.Supports(since.KeyRanges)
+
+	var item kvstate.Item
+	var err error
+	if batched {
+		item, err = s.gets.Get(ctx, key)
+	} else {
+		item, err = s.readOne(ctx, key, stale)
 	}
-	if len(r.Items) == 0 {
+
+	switch {
+	case err != nil:
+		return Entry{}, err
+	case item.Revision == 0:
 		return Entry{}, ErrNotFound
 	}
-	return entryOf(r.Items[0]), nil
+	return entryOf(item), nil
+}
+
+// readOne returns a key's item, or the zero Item if the key is absent.
+func (s *Store) readOne(ctx context.Context, key string, stale bool) (kvstate.Item, error) {
+	r, err := s.query(ctx, kvstate.Request{Type: kvstate.RequestGet, First: key}, stale)
+	if err != nil || len(r.Items) == 0 {
+		return kvstate.Item{}, err
+	}
+	return r.Items[0], nil
+}
+
+// readBatch returns an item for each key, or none if they are too large for one response.
+func (s *Store) readBatch(ctx context.Context, keys []string) ([]kvstate.Item, error) {
+	r, err := s.query(ctx, kvstate.Request{Type: kvstate.RequestGetMany, Keys: keys}, s.stale)
+	return r.Items, err
 }
 
 // GetMany returns the entries of up to MaxOps keys, in the same order, and the revision at which it

@@ -46,6 +46,9 @@ func (r *Reference) Topic() string { return r.handle.Load().Topic() }
 // Life is like [Handle.Life].
 func (r *Reference) Life() context.Context { return r.handle.Load().Life() }
 
+// Local reports whether this node has a copy of the store that serves calls.
+func (r *Reference) Local() bool { return r.handle.Load().serving() != nil }
+
 // Require is like [Handle.Require].
 func (r *Reference) Require(ctx context.Context, version uint64) error {
 	return r.handle.Load().Require(ctx, version)

@@ -1,0 +1,63 @@
+package kv_test
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/topic/kv"
+)
+
+func TestConcurrentGetsOfAClientSeeEarlierWrites(t *testing.T) {
+	feature.Run(t, 3, func(f *feature.Fixture) {
+		writer := open(t, f.Node(0), kv.Config{})
+		reader := open(t, f.Connect(), kv.Config{})
+
+		var callers sync.WaitGroup
+		for caller := range 32 {
+			callers.Go(func() {
+				key := fmt.Sprint("key", caller)
+				_, err := reader.Get(f.Ctx, key)
+				assert.ErrorIs(t, err, kv.ErrNotFound)
+
+				for round := range 4 {
+					value := []byte(strings.Repeat(key, round)) // at first empty
+					revision, err := writer.Put(f.Ctx, key, value)
+					assert.NoError(t, err)
+
+					got, err := reader.Get(f.Ctx, key)
+					assert.NoError(t, err)
+					assert.Equal(t, kv.Entry{Key: key, Value: value, Revision: revision}, got)
+				}
+			})
+		}
+		callers.Wait()
+	})
+}
+
+func TestConcurrentGetsMayExceedOneResponse(t *testing.T) {
+	feature.Run(t, 1, func(f *feature.Fixture) {
+		reader := open(t, f.Connect(), kv.Config{})
+		_, err := reader.Put(f.Ctx, "large", make([]byte, kv.MaxValueSize))
+		require.NoError(t, err)
+
+		ctx, cancel := context.WithTimeout(f.Ctx, time.Minute)
+		defer cancel()
+		var callers sync.WaitGroup
+		for range 16 {
+			callers.Go(func() {
+				got, err := reader.Get(ctx, "large")
+				assert.NoError(t, err)
+				assert.Equal(t, kv.MaxValueSize, len(got.Value))
+			})
+		}
+		callers.Wait()
+	})
+}
