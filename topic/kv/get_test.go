@@ -1,12 +1,10 @@
 package kv_test
 
 import (
-	"context"
 	"fmt"
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -48,12 +46,10 @@ func TestConcurrentGetsMayExceedOneResponse(t *testing.T) {
 		_, err := reader.Put(f.Ctx, "large", make([]byte, kv.MaxValueSize))
 		require.NoError(t, err)
 
-		ctx, cancel := context.WithTimeout(f.Ctx, time.Minute)
-		defer cancel()
 		var callers sync.WaitGroup
 		for range 16 {
 			callers.Go(func() {
-				got, err := reader.Get(ctx, "large")
+				got, err := reader.Get(f.Ctx, "large")
 				assert.NoError(t, err)
 				assert.Equal(t, kv.MaxValueSize, len(got.Value))
 			})

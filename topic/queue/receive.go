@@ -20,8 +20,10 @@ import (
 // A node leases from one partition until it has asked for turnRecords or turnTime
 // has passed, so that its workers share requests. Then the next partition has a turn. Each change costs
 // the workers a quorum write, so up to turnCredit of the time that they wait for requests does not count.
+// For the same reason, a turn has at least turnRounds records for each worker.
 const (
 	turnRecords = 512
+	turnRounds  = 16
 	turnTime    = 50 * time.Millisecond
 	turnCredit  = 200 * time.Millisecond
 )
@@ -37,6 +39,8 @@ type poller struct {
 	wake chan struct{}
 	idle atomic.Int64  // callers that wait for wake
 	busy notify.Signal // idle has fallen to 0
+
+	workers atomic.Int64 // calls of Queue.run
 
 	mu      sync.Mutex
 	sources []source      // by partition
@@ -207,7 +211,7 @@ func (q *Queue) pick(limit, only int) (partition uint32, ok bool) {
 
 	if over {
 		pl.next = p + 1
-		pl.left = turnRecords
+		pl.left = max(turnRecords, turnRounds*int(pl.workers.Load()))
 		pl.ends = now.Add(turnTime)
 		pl.credit = turnCredit
 	}

@@ -72,6 +72,9 @@ func (q *Queue) run(ctx context.Context, handle func(context.Context, Message) e
 	w := &worker{Queue: q, handle: q.traced(handle), prefetch: prefetch}
 	defer w.settling.Wait()
 
+	q.poller.workers.Add(1)
+	defer q.poller.workers.Add(-1)
+
 	var next []Message // leased along with the last acknowledgement
 	for w.fatal == nil {
 		for len(next) == 0 {

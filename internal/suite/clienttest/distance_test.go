@@ -19,6 +19,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/pipenet"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/kv"
+	"github.com/stelelog/stele/topic/queue"
 	"github.com/stelelog/stele/topic/topictest"
 	"github.com/stelelog/stele/transport"
 )
@@ -254,5 +255,39 @@ func TestClientsLeaveOnlyAFarReplica(t *testing.T) {
 		took := r.keepGetting(stores, 12)
 		t.Logf("the slowest call takes %v, and took %v while all replicas were near", took, usual)
 		require.Less(t, took, 16*time.Millisecond, "no call waits for the far replica, even for the shortest head start")
+	})
+}
+
+func TestManyWorkersChangePartitionsRarelyButNeglectNone(t *testing.T) {
+	longtest.SkipSlow(t)
+	const workers, jobs = 128, 5000 // jobs in each of two partitions
+
+	inRegion(t, nearby, func(t *testing.T, r *region) {
+		must(r.Node(0).CreateTopic(r.ctx, "jobs", stele.TopicConfig{Partitions: 2, Replicas: 1}))
+		q := must(r.Connect().CreateQueue(r.ctx, "jobs", "workers", stele.QueueConfig{}))
+		producer := must(r.Node(0).NewProducer(stele.ProducerConfig{}))
+		for p := range uint32(2) {
+			must(producer.ProduceTo(r.ctx, "jobs", p, make([]stele.Record, jobs)...))
+		}
+
+		ctx, cancel := context.WithCancel(r.ctx)
+		defer cancel()
+		var mu sync.Mutex
+		var handled [2]int
+		var lead int // the most jobs by which one partition was ahead
+		require.NoError(t, q.Work(ctx, queue.WorkConfig{Workers: workers}, func(_ context.Context, m stele.QueueMessage) error {
+			mu.Lock()
+			defer mu.Unlock()
+
+			handled[m.Partition]++
+			lead = max(lead, handled[m.Partition]-handled[1-m.Partition])
+			if handled == [2]int{jobs, jobs} {
+				cancel()
+			}
+			return nil
+		}))
+
+		// Each change of partition costs the workers a round, so a turn lasts 16 rounds. Turns overlap by a round.
+		require.InDelta(t, 16*workers, lead, 2*workers)
 	})
 }
