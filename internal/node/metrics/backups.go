@@ -14,7 +14,8 @@ var Backups = Table[status.Backups]{
 		ofArchive(func(a *status.Archive) float64 {
 			return a.Age.Seconds()
 		})),
-	Flag("archive_behind", "1 if that age exceeds a minute and three intervals.", ofArchive(func(a *status.Archive) bool { return a.Behind })),
+	Flag("archive_behind", "1 if the age of the archive exceeds one minute or three intervals, whichever is longer.",
+		ofArchive(func(a *status.Archive) bool { return a.Behind })),
 	Flag("archive_holding", "1 while records are kept until they are archived.", ofArchive(func(a *status.Archive) bool { return a.Holding })),
 	Flag("archive_upkeep_failing", "1 if the last full backup or deletion of old objects failed.", ofArchive(func(a *status.Archive) bool {
 		return a.Upkeep != ""
