@@ -10,11 +10,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/kv"
 )
 
 func TestConcurrentGetsOfAClientSeeEarlierWrites(t *testing.T) {
-	feature.Run(t, 3, func(f *feature.Fixture) {
+	virtual.Test(t, func(t *testing.T) {
+		f := feature.Start(t, 3)
 		writer := open(t, f.Node(0), kv.Config{})
 		reader := open(t, f.Connect(), kv.Config{})
 
@@ -41,7 +43,8 @@ func TestConcurrentGetsOfAClientSeeEarlierWrites(t *testing.T) {
 }
 
 func TestConcurrentGetsMayExceedOneResponse(t *testing.T) {
-	feature.Run(t, 1, func(f *feature.Fixture) {
+	virtual.Test(t, func(t *testing.T) {
+		f := feature.Start(t, 1)
 		reader := open(t, f.Connect(), kv.Config{})
 		_, err := reader.Put(f.Ctx, "large", make([]byte, kv.MaxValueSize))
 		require.NoError(t, err)
