@@ -24,6 +24,7 @@ type Limiter struct {
 	what    string
 
 	available atomic.Int64 // the time of the last NoteAvailable, in Unix nanoseconds
+	limiting  atomic.Bool  // whether rule had a limit when a call last ended, which is when limits begin
 
 	mu        sync.Mutex
 	rule      rule
@@ -91,9 +92,12 @@ func (l *Limiter) Admit(ctx context.Context) (Ticket, error) {
 	return l.wait(ctx, place)
 }
 
+// Limiting reports whether there may be a limit. It takes no lock.
+func (l *Limiter) Limiting() bool { return l != nil && l.limiting.Load() }
+
 // Usage returns the calls in progress as a fraction of the limit, or 0 if there is no limit.
 func (l *Limiter) Usage() float64 {
-	if l == nil {
+	if !l.Limiting() {
 		return 0
 	}
 
@@ -173,11 +177,17 @@ func (t Ticket) Discard() { t.Done(errDiscarded) }
 
 // Done ends a call with its result. err may be shown to other callers, so it must not be the host's own error.
 func (t Ticket) Done(err error) {
+	if t.limiter != nil {
+		t.DoneAt(clock.System().Now(), err)
+	}
+}
+
+// DoneAt is Done for a caller that has just read the system clock.
+func (t *Ticket) DoneAt(now time.Time, err error) {
 	l := t.limiter
 	if l == nil {
 		return
 	}
-	now := clock.System().Now()
 	if t.deadline.IsZero() {
 		l.noteUnlimited(t.call.admitted, now, err)
 		return
@@ -197,6 +207,10 @@ func (t Ticket) Done(err error) {
 		l.rule.late(t.call, now, t.call.timeout)
 	case errors.Is(err, context.Canceled) && waited >= onset: // as when the client of an HTTP handler gives up
 		l.rule.late(t.call, now, waited)
+	}
+
+	if limiting := l.rule.limit > 0; limiting != l.limiting.Load() { // a store for each call would cost as much as a lock
+		l.limiting.Store(limiting)
 	}
 
 	// The newest calls have the most time left. Concurrent calls have no order that this could break.

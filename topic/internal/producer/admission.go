@@ -6,6 +6,7 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/overload"
 	"github.com/stelelog/stele/topic/internal/request"
@@ -28,6 +29,7 @@ func (p *Producer) newLimiter(what string) *overload.Limiter {
 
 // An admission holds the tickets of a call. The zero value is that of a call that passes no limiter.
 type admission struct {
+	queue               *queue
 	partition, producer overload.Ticket
 	advanced            int64 // Producer.advanced when it was admitted
 }
@@ -39,7 +41,7 @@ func (p *Producer) admitTo(ctx context.Context, q *queue) (a admission, err erro
 	}
 
 	switch {
-	case q.leaderless(): // its calls must not take the room of other partitions
+	case p.limiter.Limiting() && q.leaderless(): // its calls must not take the room of other partitions
 		a.partition, err = q.limiter.Admit(ctx)
 	case p.limiter.Usage() >= q.limiter.Usage():
 		a.producer, err = p.limiter.Admit(ctx)
@@ -49,25 +51,32 @@ func (p *Producer) admitTo(ctx context.Context, q *queue) (a admission, err erro
 		a.producer = p.limiter.Join(a.partition)
 	}
 
+	a.queue = q
 	a.advanced = p.advanced.Load()
 	return a, err
 }
 
 // finishAdmitted reports the result of a call to its limiters.
-func (p *Producer) finishAdmitted(a admission, err error) {
+func (p *Producer) finishAdmitted(a *admission, err error) {
+	if a.queue == nil {
+		return
+	}
+
 	if _, conflict := errors.AsType[*record.ConflictError](err); conflict {
 		err = nil // it has passed through the log like a success
 	}
 	if partial, ok := errors.AsType[*record.PartialError](err); ok {
 		err = partial.Err // other callers may see it, and none of their records was appended
 	}
-	a.partition.Done(err)
+
+	now := clock.System().Now()
+	a.partition.DoneAt(now, err)
 
 	// An overloaded cluster still acknowledges batches. Without that, the fault may be of this partition alone.
-	if err != nil && p.advanced.Load() == a.advanced {
+	if err != nil && (p.advanced.Load() == a.advanced || a.queue.leaderless()) {
 		a.producer.Discard()
 	} else {
-		a.producer.Done(err)
+		a.producer.DoneAt(now, err)
 	}
 }
 
@@ -98,7 +107,7 @@ func (s *splitCall) runAdmitted(ctx context.Context, p *Producer) ([]record.Posi
 	a.partition = overload.Ticket{}
 
 	positions, err := s.run(ctx, p)
-	p.finishAdmitted(a, err)
+	p.finishAdmitted(&a, err)
 	return positions, err
 }
 

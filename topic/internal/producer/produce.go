@@ -408,7 +408,7 @@ func (p *Producer) send(ctx context.Context, q *queue, c *call) (storage.Offset,
 
 	e, hold, _ := p.sendAndHold(ctx, q, c)
 	hold.Release()
-	p.finishAdmitted(admitted, e.err)
+	p.finishAdmitted(&admitted, e.err)
 	return e.base, e.err
 }
 
