@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -106,6 +107,9 @@ func TestHostNetworkCannotDelayClose(t *testing.T) {
 					}
 				}()
 				armed.Store(true)
+
+				// Kill cannot cut this network, so a busy node could still acknowledge entries after its crash.
+				synctest.Wait()
 				c.Kill(1) // so that there are new connections too
 				c.Start(1)
 				c.Sleep(2 * time.Second)
