@@ -24,8 +24,8 @@ var discoveryDrills = []drill{{
 	cause: func(t *testing.T) (*stele.Node, func()) {
 		var r registry
 		r.list("a:1", "b:1")
+		r.open(t, "b") // first, or a's first attempt could find no listener there
 		a := r.open(t, "a")
-		r.open(t, "b")
 		return a, func() { mustBootstrap(t, a) }
 	},
 }, {
