@@ -13,6 +13,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele/internal/testkit/virtual"
 )
 
 const (
@@ -30,7 +32,7 @@ type store struct {
 }
 
 func run(t *testing.T, test func(t *testing.T, s *store)) {
-	synctest.Test(t, func(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
 		s := &store{t: t}
 		readOne := func(ctx context.Context, key string) (string, error) {
 			_, err := s.read(ctx, []string{key})
