@@ -40,8 +40,11 @@ func (p *Producer) admitTo(ctx context.Context, q *queue) (a admission, err erro
 		return a, nil
 	}
 
+	// Looking up the leader is too costly for every call of a healthy producer.
+	troubled := p.limiter.Limiting() || q.failedAt.Load() != nil
+
 	switch {
-	case p.limiter.Limiting() && q.leaderless(): // its calls must not take the room of other partitions
+	case troubled && q.leaderless(): // its calls must not take the room of other partitions
 		a.partition, err = q.limiter.Admit(ctx)
 	case p.limiter.Usage() >= q.limiter.Usage():
 		a.producer, err = p.limiter.Admit(ctx)
