@@ -157,5 +157,6 @@ type watchedDirectFile struct {
 
 func (f watchedDirectFile) WriteAt(b []byte, off int64) (int, error) {
 	defer f.watch.End(f.watch.Begin("write", f.path, int64(len(b))))
+	f.watch.NoteDirect(f.path, int64(len(b)))
 	return f.DirectFile.WriteAt(b, off)
 }

@@ -25,6 +25,8 @@ type Op struct {
 	Path  string
 	Bytes int64 // that it may have to transfer
 	Age   time.Duration
+
+	direct int64 // bytes of direct writes that a sync covers, in addition to Bytes
 }
 
 // Late returns the part of the operation's age that its size does not explain. It can be negative.
@@ -38,6 +40,8 @@ type Watch struct {
 	ops    []Op // by Slot; as many as have run at once
 	free   []Slot
 	synced float64 // bytes of the syncs that ended within about rateMemory
+
+	direct map[string]int64 // by path of an open file: the bytes of direct writes since its last sync
 }
 
 // A Disk is a file system with the Watch on its operations.
@@ -65,7 +69,24 @@ func (w *Watch) Begin(name, path string, bytes int64) Slot {
 	slot := w.free[len(w.free)-1]
 	w.free = w.free[:len(w.free)-1]
 	w.ops[slot] = Op{Name: name, Path: path, Bytes: bytes}
+
+	if name == "sync" || name == "close" {
+		w.ops[slot].direct = w.direct[path]
+		delete(w.direct, path)
+	}
 	return slot
+}
+
+// NoteDirect notes a direct write to a file that is also open for syncs. It bypasses the page cache, but the device
+// or its hypervisor may still cache it, and the file's next sync then has to wait for it.
+func (w *Watch) NoteDirect(path string, bytes int64) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+
+	if w.direct == nil {
+		w.direct = map[string]int64{}
+	}
+	w.direct[path] += bytes
 }
 
 // End notes that an operation has returned.
@@ -73,8 +94,8 @@ func (w *Watch) End(slot Slot) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
-	if w.ops[slot].Name == "sync" {
-		w.synced += float64(w.ops[slot].Bytes)
+	if op := w.ops[slot]; op.Name == "sync" {
+		w.synced += float64(op.Bytes + op.direct)
 	}
 	w.ops[slot] = Op{}
 	w.free = append(w.free, slot)
@@ -102,7 +123,7 @@ func (w *Watch) Backlog() time.Duration {
 	var pending int64
 	for _, op := range w.ops {
 		if op.Name == "sync" || op.Name == "write" {
-			pending += op.Bytes
+			pending += op.Bytes + op.direct
 		}
 	}
 

@@ -33,3 +33,21 @@ func TestBacklog(t *testing.T) {
 	}
 	require.Less(t, w.Backlog(), time.Second, "a fast disk that hangs under load gets no more time")
 }
+
+func TestOnlyTheNextSyncOfAFileCoversItsDirectWrites(t *testing.T) {
+	var w Watch
+	w.NoteDirect("log", 10<<20)
+	w.NoteDirect("closed", 10<<20)
+	w.End(w.Begin("close", "closed", 0))
+
+	w.Begin("sync", "closed", 0)
+	require.Zero(t, w.Backlog())
+
+	next := w.Begin("sync", "log", 0)
+	require.Equal(t, 5*time.Second, w.Backlog())
+	w.End(next)
+
+	w.Begin("sync", "log", 0)
+	require.Zero(t, w.Backlog())
+	require.Empty(t, w.direct)
+}
