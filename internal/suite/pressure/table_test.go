@@ -174,9 +174,15 @@ func runCell(t *testing.T, w way, b bottleneck, caller string) {
 func (c *cluster) pressWriter(w way, b bottleneck) {
 	const (
 		onset    = 6 // seconds until the first calls have timed out, and the calls queued behind them too
-		lasting  = 15
 		recovery = 8
 	)
+
+	// A lazy disk pays for its cached bytes in rare syncs of several seconds, and each disturbs the calls for
+	// about as long as the onset. The measurement must be long enough that one of them does not decide it.
+	lasting := 15
+	if b.lazy {
+		lasting = 10 * onset
+	}
 
 	l := &load{
 		cluster: c,
