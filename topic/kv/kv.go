@@ -181,9 +181,17 @@ func (s *Store) readOne(ctx context.Context, key string, stale bool) (kvstate.It
 	return r.Items[0], nil
 }
 
-// readBatch returns an item for each key, or none if they are too large for one response.
+// batchKiB bounds the keys and values of a batch of reads. Larger ones gain little from sharing a request, and
+// on a slow link they would delay the small values and outlast the batch's timeout.
+const batchKiB = 128
+
+// readBatch returns an item for each key, or none if they are too large together.
 func (s *Store) readBatch(ctx context.Context, keys []string) ([]kvstate.Item, error) {
-	r, err := s.query(ctx, kvstate.Request{Type: kvstate.RequestGetMany, Keys: keys}, s.stale)
+	r, err := s.query(ctx, kvstate.Request{
+		Type:  kvstate.RequestGetMany,
+		Keys:  keys,
+		Limit: batchKiB,
+	}, s.stale)
 	return r.Items, err
 }
 

@@ -23,8 +23,8 @@ const (
 	maxBatchKeys = 64
 	// batchTimeout bounds the time that a call can lose because of another call's key.
 	batchTimeout = 250 * time.Millisecond
-	// batchPause is how long calls are not batched after a batch has failed. Otherwise large values or a
-	// slow link would make every call read its key twice.
+	// batchPause is how long calls are not batched after a failed batch or a slow read. Otherwise large values
+	// or a slow link would make every call read its key twice.
 	batchPause = 10 * time.Second
 )
 
@@ -64,12 +64,12 @@ func (g *Batcher[T]) Get(ctx context.Context, key string) (T, error) {
 	calls := g.calls.Add(1)
 	defer g.calls.Add(-1)
 	if calls <= maxUnbatchedGets {
-		return g.readOne(ctx, key)
+		return g.readAlone(ctx, key)
 	}
 
 	b, index := g.join(ctx, key)
 	if b == nil {
-		return g.readOne(ctx, key)
+		return g.readAlone(ctx, key)
 	}
 	if index == 0 {
 		g.send(ctx, b)
@@ -82,7 +82,25 @@ func (g *Batcher[T]) Get(ctx context.Context, key string) (T, error) {
 		}
 	case <-ctx.Done(): // readOne reports that
 	}
-	return g.readOne(ctx, key)
+	return g.readAlone(ctx, key)
+}
+
+// readAlone reads one key in a request of its own.
+func (g *Batcher[T]) readAlone(ctx context.Context, key string) (T, error) {
+	began := clock.System().Now()
+	item, err := g.readOne(ctx, key)
+
+	// A batch would be just as slow, and time out.
+	if clock.System().Now().Sub(began) >= batchTimeout {
+		g.pause()
+	}
+	return item, err
+}
+
+func (g *Batcher[T]) pause() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.pausedUntil = clock.System().Now().Add(batchPause)
 }
 
 // join adds a key to the open batch, and returns its index there. It returns nil if the call is not to be batched.
@@ -120,16 +138,17 @@ func (g *Batcher[T]) send(ctx context.Context, b *batch[T]) {
 		return // the replica caches only the reads of single keys
 	}
 
-	attempt, cancel := context.WithTimeout(ctx, batchTimeout)
+	// The timeout is not a deadline, because a read with a short deadline is soon sent to other replicas too.
+	attempt, cancel := context.WithCancel(ctx)
 	defer cancel()
+	defer clock.System().AfterFunc(batchTimeout, cancel).Stop()
+
 	items, err := g.readMany(attempt, b.keys)
 
 	switch {
 	case err == nil && len(items) == len(b.keys):
 		b.items = items
 	case ctx.Err() == nil: // a caller that has left says nothing about the next batch
-		g.mu.Lock()
-		defer g.mu.Unlock()
-		g.pausedUntil = clock.System().Now().Add(batchPause)
+		g.pause()
 	}
 }

@@ -29,6 +29,7 @@ type store struct {
 	*Batcher[string]
 	t        *testing.T
 	requests atomic.Int64
+	distance time.Duration // adds to the round trip
 }
 
 func run(t *testing.T, test func(t *testing.T, s *store)) {
@@ -48,7 +49,7 @@ func (s *store) read(ctx context.Context, keys []string) ([]string, error) {
 	s.requests.Add(1)
 	items := slices.Clone(keys)
 
-	wait := roundTrip
+	wait := roundTrip + s.distance
 	if slices.Contains(keys, "hung") {
 		wait = time.Hour
 	}
@@ -128,6 +129,24 @@ func TestABadKeyFailsOnlyItsCallAndPausesBatching(t *testing.T) {
 		time.Sleep(batchPause)
 		requests, _ = s.crowd(t.Context(), 10)
 		require.Equal(t, 1, requests)
+	})
+}
+
+func TestCallsAreNotBatchedWhileReadsAreSlow(t *testing.T) {
+	run(t, func(t *testing.T, s *store) {
+		s.distance = batchTimeout
+		s.crowd(t.Context(), 1)
+
+		for range 2 * batchPause / batchTimeout {
+			requests, took := s.crowd(t.Context(), 10)
+			require.Equal(t, 10, requests)
+			require.Equal(t, roundTrip+s.distance, took)
+		}
+
+		s.distance = 0
+		time.Sleep(batchPause)
+		requests, _ := s.crowd(t.Context(), 10)
+		require.Equal(t, maxUnbatchedGets+1, requests)
 	})
 }
 

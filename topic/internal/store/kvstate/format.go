@@ -184,6 +184,7 @@ const (
 	RequestWatch    RequestType = 4 // whole changes after a revision, waiting for up to Wait
 	// RequestGetMany has an item for each of Keys, with revision 0 if the key is absent. It has none,
 	// and StatusMore, if their keys and values exceed MaxBytes. It needs cluster version 6.
+	// A Limit other than 0 lowers that bound, and is in KiB. A replica may ignore it, as those before 0.8.0 do.
 	RequestGetMany RequestType = 5
 	// RequestListKeys is RequestList with empty values. It needs cluster version 9.
 	RequestListKeys RequestType = 6

@@ -77,6 +77,11 @@ func readKeys(r *pebblestore.Reader, q Request) (Response, error) {
 	all := Response{Revision: m.revision}
 	size := 0
 
+	limit := MaxBytes
+	if q.Limit > 0 {
+		limit = min(q.Limit<<10, limit)
+	}
+
 	for i := 0; i < len(q.Keys) && err == nil; i++ {
 		it := Item{Key: q.Keys[i]}
 		if stored := r.Get(itemKey(it.Key)); stored != nil {
@@ -85,7 +90,7 @@ func readKeys(r *pebblestore.Reader, q Request) (Response, error) {
 
 		// A part of the keys is no answer, since the rest would be read at another revision.
 		size += len(it.Key) + len(it.Value)
-		if size > MaxBytes {
+		if size > limit {
 			return Response{Status: StatusMore}, err
 		}
 		all.Items = append(all.Items, it)
