@@ -1,14 +1,17 @@
 package queue_test
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"iter"
 	"log"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
@@ -88,12 +91,33 @@ func TestJobsListsEveryStateWithoutLeasing(t *testing.T) {
 	})
 }
 
-// lockstep delays all calls alike, so that concurrent callers all read before any of them writes.
-type lockstep struct{ transport.Transport }
+// A redriveHook is a transport that calls a function before it sends redriven letters.
+type redriveHook struct {
+	transport.Transport
+	before func()
+}
 
-func (l lockstep) Call(ctx context.Context, to, method string, request []byte) ([]byte, error) {
-	time.Sleep(50 * time.Millisecond)
-	return l.Transport.Call(ctx, to, method, request)
+func (h redriveHook) Call(ctx context.Context, to, method string, request []byte) ([]byte, error) {
+	if bytes.Contains(request, []byte("stele-redrive")) {
+		h.before()
+	}
+	return h.Transport.Call(ctx, to, method, request)
+}
+
+// redriveOvertaken calls Redrive on a client. Between its reads and its write, a call on f's node sends the same letters.
+func (f *fixture) redriveOvertaken(on *feature.Fixture) (first, overtaken int) {
+	overtake := sync.OnceFunc(func() {
+		var err error
+		first, err = f.q.Redrive(f.ctx)
+		assert.NoError(f, err)
+	})
+	client := on.Connect(func(c *stele.ClientConfig) { c.Transport = redriveHook{c.Transport, overtake} })
+
+	q, err := client.OpenQueue(f.ctx, "tasks", "q")
+	require.NoError(f, err)
+	overtaken, err = q.Redrive(f.ctx)
+	require.NoError(f, err)
+	return first, overtaken
 }
 
 func TestRedriveLetterBelowVersion7(t *testing.T) {
@@ -130,9 +154,10 @@ func TestRedriveLetterBelowVersion7(t *testing.T) {
 			require.Equal(f, step.redriven, redriven)
 			require.Equal(f, step.want, state())
 		}
-		f.use(on.Connect(func(c *stele.ClientConfig) { c.Transport = lockstep{c.Transport} }))
-		require.Equal(f, 2, f.redriveTogether())
-		f.use(on.Node(0))
+
+		first, overtaken := f.redriveOvertaken(on)
+		require.Equal(f, 2, first)
+		require.Zero(f, overtaken)
 		require.Equal(f, "0:true 1:true 2:true waiting:0212", state())
 
 		require.ErrorAs(f, errOf(f.q.RedriveLetter(f.ctx, 3)), new(*stele.InvalidError))
