@@ -12,6 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/since"
+	"github.com/stelelog/stele/topic/internal/store/rsm"
 	"github.com/stelelog/stele/topic/state"
 )
 
@@ -134,26 +136,61 @@ func TestAHungSnapshotIsTakenOver(t *testing.T) {
 
 func TestFailedSnapshotsDoNotAccumulate(t *testing.T) {
 	const chunk = 512 << 10
-	withCluster(t, 1, func(f fixture) {
-		var repaired atomic.Bool
-		write := func(w io.Writer) error {
-			if repaired.Load() {
-				return nil
-			}
-			_, _ = w.Write(make([]byte, chunk+1))
-			return io.ErrUnexpectedEOF
-		}
-		cfg := state.Config{SnapshotBytes: 1 << 10}
-		r := f.open(0, &scripted{write: write}, cfg)
-		f.open(0, &scripted{write: write}, cfg)
+	const snapshotBytes = 1 << 10
 
-		f.add(r, 1, 1<<10)
-		time.Sleep(100 * time.Second)
-		require.Equal(f, 1, f.chunks(r.Topic()))
+	for name, open := range map[string]func(f fixture, topic string, m *scripted){
+		"a host's machine": func(f fixture, _ string, m *scripted) {
+			f.open(0, m, state.Config{SnapshotBytes: snapshotBytes})
+		},
+		"a store of the library": func(f fixture, topic string, m *scripted) {
+			f.startEngine(topic, m, rsm.Config{SnapshotBytes: snapshotBytes})
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, 1, func(f fixture) {
+				var repaired atomic.Bool
+				write := func(w io.Writer) error {
+					if repaired.Load() {
+						return nil
+					}
+					_, _ = w.Write(make([]byte, chunk+1))
+					return io.ErrUnexpectedEOF
+				}
+				proposer := f.open(0, new(list), state.Config{})
+				open(f, proposer.Topic(), &scripted{write: write})
+				open(f, proposer.Topic(), &scripted{write: write})
 
-		repaired.Store(true)
-		time.Sleep(100 * time.Second)
-		require.Zero(f, f.chunks(r.Topic()))
+				f.add(proposer, 1, snapshotBytes)
+				time.Sleep(100 * time.Second)
+				require.Equal(f, 1, f.chunks(proposer.Topic()))
+
+				repaired.Store(true)
+				time.Sleep(100 * time.Second)
+				require.Zero(f, f.chunks(proposer.Topic()))
+			})
+		})
+	}
+}
+
+// A bareMachine has the snapshots of a scripted machine, and ignores commands.
+type bareMachine struct{ *scripted }
+
+func (bareMachine) Apply(rsm.Entry) (int, error) { return 0, nil }
+
+// startEngine runs a machine on node 0 without package state, as the library's own stores do.
+func (f fixture) startEngine(topic string, m *scripted, cfg rsm.Config) {
+	parts, err := f.Node(0).Internals().Await(f.ctx, "test", since.Stores)
+	require.NoError(f, err)
+	t, err := rsm.Ensure(f.ctx, parts.Topics, topic, 0)
+	require.NoError(f, err)
+	log, err := rsm.OpenLog(parts.Topics, t)
+	require.NoError(f, err)
+
+	engine := rsm.Start[int](log, bareMachine{m}, cfg)
+	f.Cleanup(func() {
+		engine.Stop()
+		<-engine.Done()
+		log.Close()
 	})
 }
 
