@@ -191,6 +191,22 @@ func TestADelayThatTheDeadlineOutlastsFailsNothing(t *testing.T) {
 	}
 }
 
+func TestCallersThatCancelDuringAnElectionFailNoOther(t *testing.T) {
+	const timeout = 10 * time.Second
+	run(t, func(t *testing.T, s *server) {
+		s.downTill = time.Now().Add(3 * time.Second)
+		for _, patience := range []time.Duration{500 * time.Millisecond, 800 * time.Millisecond} {
+			ctx, cancel := context.WithTimeout(t.Context(), timeout)
+			defer cancel()
+			ticket, err := s.Admit(ctx)
+			require.NoError(t, err)
+			time.AfterFunc(patience, func() { ticket.Done(context.Canceled) })
+		}
+
+		s.requireNoFailure(t, s.offer(capacity/2, 2*timeout, timeout))
+	})
+}
+
 func TestAnImpatientCallerLimitsNoOther(t *testing.T) {
 	run(t, func(t *testing.T, s *server) {
 		s.offer(capacity, time.Second, 10*time.Millisecond)

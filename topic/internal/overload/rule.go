@@ -52,7 +52,12 @@ func (r *rule) admits(timeout time.Duration) bool {
 // hasTime reports whether a call that has waited can still be expected to succeed. If no other is in progress, it
 // loses nothing by trying.
 func (r *rule) hasTime(timeout, waited time.Duration) bool {
-	left := min(timeout, r.patience) - waited
+	left := timeout - waited
+
+	// Its caller probably gives up when the others did, unless it has already waited longer than any of them.
+	if waited <= r.patience {
+		left = min(left, r.patience-waited)
+	}
 	return r.active == 0 || left > r.latest+r.latest/2
 }
 
