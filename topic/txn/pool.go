@@ -124,18 +124,27 @@ func (p *pool) Transact(ctx context.Context, f func(context.Context, *Tx) error)
 
 	tx := p.base.Begin()
 	committed := false
+	hung := false // f itself has used up the call's time, which says nothing about the load
 	defer func() { // f may panic
 		switch {
 		case committed:
 			ticket.Done(nil)
-		case ctx.Err() != nil && !tx.metFullBacklog.Load():
+		case ctx.Err() != nil && !hung && !tx.metFullBacklog.Load():
 			ticket.Done(ctx.Err())
 		default: // an unavailable topic must not make the transactions of other topics wait
 			ticket.Discard()
 		}
 	}()
 
-	err = p.run(ctx, tx, f)
+	admitted := clock.System().Now()
+	err = p.run(ctx, tx, func(ctx context.Context, tx *Tx) error {
+		called := clock.System().Now()
+		err := f(ctx, tx)
+
+		// Under overload, time also runs out in f, but most of it has gone into the wait for a slot.
+		hung = ctx.Err() != nil && clock.System().Now().Sub(called) > called.Sub(admitted)
+		return err
+	})
 	committed = err == nil
 	return err
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -162,6 +163,57 @@ func TestTransactionThatWasNotSentIsWithdrawn(t *testing.T) {
 		f.NoError(node.Close(f.Ctx))
 		_, err = p.write(f.Ctx, "a", 0, feature.Words("late")...)
 		f.ErrorIs(err, stele.ErrClosed)
+	})
+}
+
+// offer starts transactions at a rate per second, whose functions take some time. It returns how many succeeded.
+func (f *fixture) offer(p *pool, rate, seconds int, takes time.Duration) int {
+	var calls sync.WaitGroup
+	var succeeded atomic.Int64
+	slow := func(ctx context.Context, _ *stele.Tx) error {
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(takes):
+			return nil
+		}
+	}
+
+	for range rate * seconds {
+		calls.Go(func() {
+			ctx, cancel := context.WithTimeout(f.Ctx, 2*time.Second)
+			defer cancel()
+			if p.Transact(ctx, slow) == nil {
+				succeeded.Add(1)
+			}
+		})
+		time.Sleep(time.Second / time.Duration(rate))
+	}
+	calls.Wait()
+	return int(succeeded.Load())
+}
+
+func TestFunctionsThatHangShedNoOtherTransaction(t *testing.T) {
+	run(t, 1, func(f *fixture) {
+		p := f.pool()
+		var hanging sync.WaitGroup
+		defer hanging.Wait()
+		hanging.Go(func() { f.offer(p, 5, 15, time.Hour) })
+
+		time.Sleep(5100 * time.Millisecond)
+		f.Equal(8, f.offer(p, 1, 8, 0))
+	})
+}
+
+// Without a limit, each function would start just before its deadline.
+func TestTooManySlowFunctionsAreShed(t *testing.T) {
+	const (
+		takes    = 400 * time.Millisecond
+		capacity = int(32 * time.Second / takes) // 32 functions run at once
+		seconds  = 25
+	)
+	run(t, 1, func(f *fixture) {
+		f.Greater(f.offer(f.pool(), 3*capacity, seconds, takes), capacity*seconds*6/10)
 	})
 }
 
