@@ -3,11 +3,14 @@
 package pressure
 
 import (
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/pipenet"
 	"github.com/stelelog/stele/internal/testkit/virtual"
@@ -89,5 +92,33 @@ func TestAnImportLeavesASilentLeader(t *testing.T) {
 
 		c.limit(bottleneck{})
 		c.requireInOrder(count)
+	})
+}
+
+// Only a few large batches fit in the window of a node. The others must not each wait for a timeout of their own.
+func TestAllPartitionsLeaveASilentLeaderTogether(t *testing.T) {
+	const partitions = 48
+	virtual.Test(t, func(t *testing.T) {
+		c := start(t, client, partitions, 0)
+		producer, err := c.Current().NewProducer(stele.ProducerConfig{})
+		require.NoError(t, err)
+
+		writeToAll := func(bytes int) time.Duration {
+			began := time.Now()
+			var calls sync.WaitGroup
+			for p := range uint32(partitions) {
+				calls.Go(func() {
+					_, err := producer.ProduceTo(c.Ctx, orders, p, stele.Record{Value: make([]byte, bytes)})
+					assert.NoError(t, err)
+				})
+			}
+			calls.Wait()
+			return time.Since(began)
+		}
+		writeToAll(1)
+
+		c.Partition(1)
+		c.CutClient(c.Current(), 1)
+		assert.Less(t, writeToAll(300_000), 4*time.Second, "two timeouts")
 	})
 }

@@ -60,6 +60,11 @@ func (q *queue) sendRemote(b *pendingBatch, to Target) {
 func (q *queue) completeRemote(node storage.NodeID, b *pendingBatch, base storage.Offset, err error) {
 	if request.IsUnknown(err) {
 		b.timeouts++ // the attempt owns b until it completes
+
+		// Otherwise each of these queues would wait for room in the window, only to time out as well.
+		for _, other := range b.flight.heldBySilence() {
+			q.p.env.Router.Observe(other.Address, other.place, node, err)
+		}
 	}
 	q.p.env.Router.Observe(q.Address, q.place, node, request.Failure(err))
 	q.complete(b, base, err)

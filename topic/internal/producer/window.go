@@ -2,6 +2,7 @@ package producer
 
 import (
 	"container/list"
+	"slices"
 	"sync"
 	"time"
 
@@ -47,6 +48,8 @@ type window struct {
 	serving bool     // serve is running
 	ticking bool     // tick is scheduled
 	probe   int      // bytes that may be sent beyond the limit; negative after a large batch
+
+	reported time.Time // when heldBySilence last returned the held queues
 }
 
 func newWindow(p *Producer) *window {
@@ -141,6 +144,26 @@ func (f *flight) leave(succeeded bool) {
 	}
 	w.dropLocked(f)
 	w.resumeLocked()
+}
+
+// heldBySilence returns the queues that await a turn, if the failure of f shows that the whole node is silent.
+func (f *flight) heldBySilence() []*queue {
+	w := f.window
+	w.mu.Lock()
+	defer w.mu.Unlock()
+
+	now := clock.System().Now()
+	switch {
+	case now.Sub(f.sent) < FirstAttempt: // it has not timed out
+		return nil
+	case now.Sub(w.acked) < now.Sub(f.sent)/2: // the node answers other batches
+		return nil
+	case now.Sub(w.reported) < silentAfter: // many batches time out together, and one report is enough
+		return nil
+	}
+
+	w.reported = now
+	return slices.Clone(w.held)
 }
 
 func (f *flight) countLocked(bytes int) {
