@@ -124,12 +124,14 @@ func (p *pool) Transact(ctx context.Context, f func(context.Context, *Tx) error)
 
 	tx := p.base.Begin()
 	committed := false
-	hung := false // f itself has used up the call's time, which says nothing about the load
+	stuck := false // f itself has used up the call's time, which says nothing about the load
 	defer func() { // f may panic
 		switch {
 		case committed:
 			ticket.Done(nil)
-		case ctx.Err() != nil && !hung && !tx.metFullBacklog.Load():
+		case stuck:
+			ticket.Stuck()
+		case ctx.Err() != nil && !tx.metFullBacklog.Load():
 			ticket.Done(ctx.Err())
 		default: // an unavailable topic must not make the transactions of other topics wait
 			ticket.Discard()
@@ -142,7 +144,7 @@ func (p *pool) Transact(ctx context.Context, f func(context.Context, *Tx) error)
 		err := f(ctx, tx)
 
 		// Under overload, time also runs out in f, but most of it has gone into the wait for a slot.
-		hung = ctx.Err() != nil && clock.System().Now().Sub(called) > called.Sub(admitted)
+		stuck = ctx.Err() != nil && clock.System().Now().Sub(called) > called.Sub(admitted)
 		return err
 	})
 	committed = err == nil

@@ -166,24 +166,27 @@ func TestTransactionThatWasNotSentIsWithdrawn(t *testing.T) {
 	})
 }
 
-// offer starts transactions at a rate per second, whose functions take some time. It returns how many succeeded.
-func (f *fixture) offer(p *pool, rate, seconds int, takes time.Duration) int {
-	var calls sync.WaitGroup
-	var succeeded atomic.Int64
-	slow := func(ctx context.Context, _ *stele.Tx) error {
+// taking returns a transaction's function that takes some time.
+func taking(d time.Duration) func(context.Context, *stele.Tx) error {
+	return func(ctx context.Context, _ *stele.Tx) error {
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-time.After(takes):
+		case <-time.After(d):
 			return nil
 		}
 	}
+}
 
+// offer starts transactions at a rate per second, and returns how many succeeded.
+func (f *fixture) offer(p *pool, rate, seconds int, work func(context.Context, *stele.Tx) error) int {
+	var calls sync.WaitGroup
+	var succeeded atomic.Int64
 	for range rate * seconds {
 		calls.Go(func() {
 			ctx, cancel := context.WithTimeout(f.Ctx, 2*time.Second)
 			defer cancel()
-			if p.Transact(ctx, slow) == nil {
+			if p.Transact(ctx, work) == nil {
 				succeeded.Add(1)
 			}
 		})
@@ -198,10 +201,23 @@ func TestFunctionsThatHangShedNoOtherTransaction(t *testing.T) {
 		p := f.pool()
 		var hanging sync.WaitGroup
 		defer hanging.Wait()
-		hanging.Go(func() { f.offer(p, 5, 15, time.Hour) })
+		hanging.Go(func() { f.offer(p, 5, 15, taking(time.Hour)) })
 
 		time.Sleep(5100 * time.Millisecond)
-		f.Equal(8, f.offer(p, 1, 8, 0))
+		f.Equal(8, f.offer(p, 1, 8, taking(0)))
+	})
+}
+
+// The outage leaves a limit of one call, which the outer transaction takes.
+func TestNestedTransactionsRecoverFromAnOutage(t *testing.T) {
+	run(t, 1, func(f *fixture) {
+		p := f.pool()
+		nested := func(ctx context.Context, _ *stele.Tx) error {
+			return feature.ErrOf(p.write(ctx, "a", 0, feature.Words("inner")...))
+		}
+
+		time.AfterFunc(5*time.Second, txn.HoldOffers(p.Pool))
+		f.Greater(f.offer(p, 5, 25, nested), 5*15, "calls succeed within five seconds of the outage")
 	})
 }
 
@@ -213,7 +229,7 @@ func TestTooManySlowFunctionsAreShed(t *testing.T) {
 		seconds  = 25
 	)
 	run(t, 1, func(f *fixture) {
-		f.Greater(f.offer(f.pool(), 3*capacity, seconds, takes), capacity*seconds*6/10)
+		f.Greater(f.offer(f.pool(), 3*capacity, seconds, taking(takes)), capacity*seconds*6/10)
 	})
 }
 

@@ -175,6 +175,12 @@ var errDiscarded = errors.New("overload: the call is no sample")
 // Discard ends a call whose duration says nothing about the load.
 func (t Ticket) Discard() { t.Done(errDiscarded) }
 
+// errStuck is the result of a call that Stuck ends.
+var errStuck = errors.New("overload: the call was stuck in the host's code")
+
+// Stuck ends a call that has used up its time in the host's own code.
+func (t Ticket) Stuck() { t.Done(errStuck) }
+
 // Done ends a call with its result. err may be shown to other callers, so it must not be the host's own error.
 func (t Ticket) Done(err error) {
 	if t.limiter != nil {
@@ -202,6 +208,8 @@ func (t *Ticket) DoneAt(now time.Time, err error) {
 	case err == nil:
 		l.successes++
 		l.rule.succeeded(t.call, now)
+	case err == errStuck:
+		l.rule.stuck(t.call)
 	case errors.Is(err, context.DeadlineExceeded) && !now.Before(t.deadline): // not a shorter timeout within the call
 		l.lastLate = err
 		l.rule.late(t.call, now, t.call.timeout)

@@ -94,6 +94,22 @@ func (s *server) call(timeout time.Duration) error {
 	return err
 }
 
+func (s *server) admit(t *testing.T, timeout time.Duration) Ticket {
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
+	defer cancel()
+	ticket, err := s.Admit(ctx)
+	require.NoError(t, err)
+	return ticket
+}
+
+// cancelTwoCalls starts a limit within a second, unless a call succeeds meanwhile.
+func (s *server) cancelTwoCalls(t *testing.T, timeout time.Duration) {
+	for _, patience := range []time.Duration{500 * time.Millisecond, 800 * time.Millisecond} {
+		ticket := s.admit(t, timeout)
+		time.AfterFunc(patience, func() { ticket.Done(context.Canceled) })
+	}
+}
+
 // A tally counts the results of calls, once they have ended.
 type tally struct{ succeeded, shed, failed atomic.Int64 }
 
@@ -195,15 +211,33 @@ func TestCallersThatCancelDuringAnElectionFailNoOther(t *testing.T) {
 	const timeout = 10 * time.Second
 	run(t, func(t *testing.T, s *server) {
 		s.downTill = time.Now().Add(3 * time.Second)
-		for _, patience := range []time.Duration{500 * time.Millisecond, 800 * time.Millisecond} {
-			ctx, cancel := context.WithTimeout(t.Context(), timeout)
-			defer cancel()
-			ticket, err := s.Admit(ctx)
-			require.NoError(t, err)
-			time.AfterFunc(patience, func() { ticket.Done(context.Canceled) })
-		}
+		s.cancelTwoCalls(t, timeout)
 
 		s.requireNoFailure(t, s.offer(capacity/2, 2*timeout, timeout))
+	})
+}
+
+func TestALimitFromCancellationsIsLiftedBeforeDistantDeadlines(t *testing.T) {
+	const timeout = 10 * time.Second
+	run(t, func(t *testing.T, s *server) {
+		require.NoError(t, s.call(timeout))
+		s.distance = 400 * time.Millisecond // more than the target of the callers that cancel
+		s.downTill = time.Now().Add(time.Second)
+		s.cancelTwoCalls(t, timeout)
+
+		s.requireNoFailure(t, s.offer(capacity/2, 2*timeout, timeout))
+	})
+}
+
+func TestALongCallKeepsNoOtherWaiting(t *testing.T) {
+	const timeout = 5 * time.Second
+	run(t, func(t *testing.T, s *server) {
+		defer s.admit(t, time.Minute).Discard()
+		s.downTill = time.Now().Add(3500 * time.Millisecond)
+		s.cancelTwoCalls(t, timeout)
+
+		time.Sleep(time.Second)
+		s.requireNoFailure(t, s.offer(200, 100*time.Millisecond, timeout))
 	})
 }
 

@@ -10,7 +10,7 @@ const (
 	// firstCut is the factor of overload that the first limit assumes. A limit that is too low is corrected
 	// sooner than one that is too high, because its calls are fast.
 	firstCut = 5
-	// futileTimeouts is the number of timeouts after which a limit that shortens no call is lifted.
+	// futileTimeouts is how many times the callers' patience may pass before a limit that shortens no call is lifted.
 	futileTimeouts = 5
 )
 
@@ -49,16 +49,20 @@ func (r *rule) admits(timeout time.Duration) bool {
 	return !r.applies(timeout) || r.limited < int(r.limit)
 }
 
-// hasTime reports whether a call that has waited can still be expected to succeed. If no other is in progress, it
-// loses nothing by trying.
+// hasTime reports whether a call that has waited can still be expected to succeed.
 func (r *rule) hasTime(timeout, waited time.Duration) bool {
+	// It loses nothing by trying, and no other call may end soon enough to give it another chance.
+	if r.active == 0 || (r.limit > 0 && r.limited == 0) {
+		return true
+	}
+
 	left := timeout - waited
 
 	// Its caller probably gives up when the others did, unless it has already waited longer than any of them.
 	if waited <= r.patience {
 		left = min(left, r.patience-waited)
 	}
-	return r.active == 0 || left > r.latest+r.latest/2
+	return left > r.latest+r.latest/2
 }
 
 // begin counts an admitted call.
@@ -103,7 +107,7 @@ func (r *rule) succeeded(c call, now time.Time) {
 	// If calls stay slow although the limit keeps falling, they are not slow because of this load.
 	if r.latest <= target {
 		r.justified = now
-	} else if now.Sub(r.justified) > futileTimeouts*r.timeout {
+	} else if now.Sub(r.justified) > futileTimeouts*r.patience {
 		r.limit = 0
 	}
 }
@@ -134,6 +138,14 @@ func (r *rule) late(c call, now time.Time, waited time.Duration) {
 		r.limit = max(float64(r.active)*share/firstCut, 1)
 	case r.limit > 0 && c.load > 0:
 		r.adjust(c, waited, min(r.target(c), waited/2))
+	}
+}
+
+// stuck accounts for a call that spent its time outside the queues. Such calls must not fill the limit, above all
+// if they wait for calls that the limit holds back.
+func (r *rule) stuck(c call) {
+	if c.load > 0 && r.limit > 0 {
+		r.limit++
 	}
 }
 
