@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
@@ -20,7 +21,8 @@ var overloadDrills = []drill{{
 	code:   "overloaded",
 	detail: "is overloaded",
 	cause: func(t *testing.T) (*stele.Node, func()) {
-		c := startSimulated(t, 1, nil)
+		metrics := prometheus.NewRegistry()
+		c := startSimulated(t, 1, func(cfg *stele.Config) { cfg.Metrics = metrics })
 		node := c.Node(0)
 		_, err := node.CreateTopic(t.Context(), "orders", stele.TopicConfig{})
 		require.NoError(t, err)
@@ -52,6 +54,20 @@ var overloadDrills = []drill{{
 				time.Sleep(time.Second / time.Duration(perSecond.Load()))
 			}
 		})
-		return node, func() { perSecond.Store(2) }
+		return node, func() {
+			require.Greater(t, shedCalls(t, metrics), 20*50.0, "20 calls a second are too many, for about a minute")
+			perSecond.Store(2)
+		}
 	},
 }}
+
+func shedCalls(t *testing.T, metrics prometheus.Gatherer) float64 {
+	families, err := metrics.Gather()
+	require.NoError(t, err)
+	for _, f := range families {
+		if f.GetName() == "stele_writes_shed_total" {
+			return f.Metric[0].GetCounter().GetValue()
+		}
+	}
+	return 0
+}

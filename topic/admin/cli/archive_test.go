@@ -51,7 +51,7 @@ func TestArchiveCommands(t *testing.T) {
 	run("archive read STORE -topic t -point yesterday", 2, "latest")
 	run("archive read STORE -topic t -point 2001-01-01T00:00:00Z", 1, "no such point before 2001")
 	run("archive restore STORE NODE", 1, "exists")
-	run("archive restore STORE NODE -rename t=u", 0, `restored 1 topic as of .*: u\n`)
+	run("archive restore STORE NODE -rename t=u", 0, `\(100%\), .* 0.0 MB left\nrestored 1 topic as of .*: u\n`)
 	run("consume NODE -topic u", 0, `^1\n2\n$`)
 
 	_, page := lone.do(t, "GET", "/ui", "")

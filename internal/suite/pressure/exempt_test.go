@@ -1,0 +1,143 @@
+//go:build integration
+
+package pressure
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/virtual"
+	"github.com/stelelog/stele/topic/kv"
+)
+
+// whileShedding calls step ten times while most calls of w are shed. Each step has the deadline of those calls.
+func (c *cluster) whileShedding(w writer, step func(ctx context.Context)) {
+	const capacity = 200 // calls a second, at most
+	l := &load{
+		cluster: c,
+		writer:  w,
+	}
+	defer l.calls.Wait()
+
+	l.call(c.Ctx)
+	c.limit(bottleneck{diskBytes: capacity * recordBytes})
+	defer c.limit(bottleneck{})
+	l.offer(3*capacity, 10)
+
+	for range 10 {
+		ctx := c.Within(deadline)
+		l.calls.Go(func() { step(ctx) })
+		counts := l.offer(3*capacity, 3)
+		require.Greater(c, counts[shed], counts[success])
+	}
+}
+
+func TestExemptCallsSucceedInAnOverloadedPartition(t *testing.T) {
+	longtest.Skip(t)
+
+	for name, prepare := range map[string]func(*cluster, *stele.Producer) func(context.Context) error{
+		"asynchronous": func(_ *cluster, p *stele.Producer) func(context.Context) error {
+			return func(ctx context.Context) error {
+				result := make(chan error, 1)
+				p.ProduceAsync(ctx, orders, recordOf(0), func(_ stele.Position, err error) { result <- err })
+				return <-result
+			}
+		},
+		"several batches": func(_ *cluster, p *stele.Producer) func(context.Context) error {
+			large := stele.Record{Value: make([]byte, 40<<10)}
+			return func(ctx context.Context) error { return feature.ErrOf(p.Produce(ctx, orders, large, large)) }
+		},
+		"acknowledgement": func(c *cluster, _ *stele.Producer) func(context.Context) error {
+			q, err := c.Current().CreateQueue(c.Ctx, orders, "jobs", stele.QueueConfig{Visibility: time.Hour})
+			require.NoError(c, err)
+			c.Write(orders, 0, make([]stele.Record, 10)...)
+			jobs, err := q.Receive(c.Ctx, 10)
+			require.NoError(c, err)
+
+			leased := make(chan stele.QueueMessage, len(jobs))
+			for _, job := range jobs {
+				leased <- job
+			}
+			return func(ctx context.Context) error { return q.Ack(ctx, <-leased) }
+		},
+		"offset commit": func(c *cluster, _ *stele.Producer) func(context.Context) error {
+			consumer, err := c.Current().NewConsumer(c.Ctx, stele.ConsumerConfig{
+				Group:  "billing",
+				Topics: []string{orders},
+			})
+			require.NoError(c, err)
+			return func(ctx context.Context) error {
+				if _, err := consumer.Poll(ctx); err != nil {
+					return err
+				}
+				return consumer.Commit(ctx)
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			virtual.Test(t, func(t *testing.T) {
+				c := start(t, client, 1, smallestMemory)
+				p := c.producer(c.Current(), stele.ProducerConfig{MaxBatchBytes: 64 << 10})
+				call := prepare(c, p)
+
+				write := func(ctx context.Context, id int) error { return feature.ErrOf(p.Produce(ctx, orders, recordOf(id))) }
+				c.whileShedding(writer{write: write}, func(ctx context.Context) { assert.NoError(t, call(ctx)) })
+			})
+		})
+	}
+}
+
+func TestExpiryIsExemptInAnOverloadedStore(t *testing.T) {
+	longtest.Skip(t)
+	virtual.Test(t, func(t *testing.T) {
+		c := start(t, member, 1, smallestMemory)
+		w := keys(c)
+		store, err := kv.Open(c.Ctx, c.Current(), "keys", kv.Config{})
+		require.NoError(t, err)
+
+		const ttl = 20 * time.Second
+		c.OK(store.Commit(c.Ctx, kv.Put("session", nil).WithTTL(ttl)))
+		gone := time.Now().Add(ttl + deadline)
+
+		c.whileShedding(w, func(ctx context.Context) {
+			if time.Now().After(gone) {
+				assert.ErrorIs(t, feature.ErrOf(store.Get(ctx, "session")), kv.ErrNotFound)
+			}
+		})
+		require.True(t, time.Now().After(gone.Add(10*time.Second)), "no step came after the expiry")
+	})
+}
+
+func TestAnElectionThatTheDeadlineOutlastsFailsNothing(t *testing.T) {
+	longtest.SkipSlow(t)
+	virtual.Test(t, func(t *testing.T) {
+		c := start(t, client, 1, smallestMemory)
+		w := records(c)
+		patient := &load{cluster: c, writer: w}
+		impatient := &load{cluster: c, writer: w}
+		patient.call(c.Ctx)
+
+		leader := c.Leader(orders, 0)
+		c.Partition(leader)
+		c.CutClient(c.Current(), leader)
+
+		const calls = 250
+		for range calls {
+			patient.begin(4 * time.Second)
+			impatient.begin(100 * time.Millisecond)
+			time.Sleep(20 * time.Millisecond)
+		}
+		patient.calls.Wait()
+		impatient.calls.Wait()
+
+		require.Equal(t, [fates]int{success: 1 + calls}, patient.takeCounts())
+		require.Less(t, impatient.takeCounts()[success], calls)
+	})
+}
