@@ -94,7 +94,7 @@ groups:
         expr: increase(stele_queue_removed_total[1h]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "Node {{ $labels.node }} removed records before a queue settled their jobs. Raise Retention.Bytes or add workers."
+          summary: "Node {{ $labels.node }} removed records before a queue finished their jobs. Raise Retention.Bytes or add workers."
       - alert: SteleQueueLagging
         expr: max by (cluster, topic, queue) (stele_queue_oldest_job_age_seconds) > 3600
         labels: {severity: warning}

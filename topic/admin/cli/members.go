@@ -119,7 +119,7 @@ func printCluster(a *api.ClusterAnswer, out io.Writer, now time.Time) error {
 		printLeaving((&api.LeavingInfo{Name: m.Name, Next: m.Next, Blocked: m.Blocked}), out)
 	}
 	for _, r := range a.Strays {
-		fmt.Fprintf(out, "replica %d is in the metadata's group, and no member is it: forget -replica %d\n", r, r)
+		fmt.Fprintf(out, "replica %d is in the metadata's group, but belongs to no member: forget -replica %d\n", r, r)
 	}
 
 	printRecovery(a, out)

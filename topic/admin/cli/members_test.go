@@ -67,7 +67,7 @@ b leaves; next: move its partitions: 1 partition replicas are to be moved
 b waits to leave: add a node
 e leaves; next: deliver its backlog
 e waits to leave: it is dead
-replica 77 is in the metadata's group, and no member is it: forget -replica 77
+replica 77 is in the metadata's group, but belongs to no member: forget -replica 77
 cluster 00000000000000000000000000000000
 `, "\n"), out.String())
 }

@@ -14,7 +14,7 @@ type ClusterAnswer struct {
 	Leader    string       `json:"leader,omitempty"` // of the metadata; empty: none in view
 	Members   []MemberInfo `json:"members"`
 	Moves     []MoveInfo   `json:"moves"`
-	Strays    []uint64     `json:"strays,omitempty"` // replicas in the metadata's group that no member is
+	Strays    []uint64     `json:"strays,omitempty"` // replicas in the metadata's group that belong to no member
 	// Local names the node that responded from its local metadata, which may be stale.
 	Local string `json:"local,omitempty"`
 	// Recoveries are those that were forced, by epoch.
