@@ -151,6 +151,13 @@ func (f *fleet) advises(words string) string {
 	return ""
 }
 
+// isLeaderless reports whether the first running member has a replica of a partition, and knows no leader for it.
+func (f *fleet) isLeaderless(topic string, partition uint32) bool {
+	return slices.ContainsFunc(f.first().Status().Partitions, func(s stele.PartitionStatus) bool {
+		return s.Topic == topic && s.Partition == partition && s.Leader == 0
+	})
+}
+
 // withoutMajorityOfDisks names a group most of whose voters' machines are gone, or returns "".
 func (f *fleet) withoutMajorityOfDisks() string {
 	if len(f.running()) == 0 || len(f.first().Members()) == 0 {
@@ -172,7 +179,7 @@ func (f *fleet) withoutMajorityOfDisks() string {
 	for _, t := range f.first().Internals().Meta.Topics() {
 		for _, p := range t.Partitions {
 			replicas := p.Replicas
-			if len(replicas) == 1 && p.Target.Adds() && f.problem("partitions_offline").Code != "" {
+			if len(replicas) == 1 && p.Target.Adds() && f.isLeaderless(t.Name, p.Index) {
 				replicas = []metastore.Assignment{replicas[0], p.Target.Add} // it votes before the metadata knows
 			}
 			if !standing.Majority(replicas, func(a metastore.Assignment) bool { return exists[a.Node] }) {
