@@ -32,6 +32,10 @@ func allocated(f func()) int64 {
 // Listing topics or replicas allocates, so allocated bytes reveal a scan in any component.
 func TestMetadataChangeCostIsIndependentOfClusterSize(t *testing.T) {
 	longtest.SkipSlow(t)
+	if raceEnabled() {
+		t.Skip("the race detector makes pools drop buffers")
+	}
+
 	const topics, partitions = 200, 4
 	virtual.Test(t, func(t *testing.T) {
 		node := topictest.Start(t, 1, func(c *stele.Config) {
@@ -48,17 +52,23 @@ func TestMetadataChangeCostIsIndependentOfClusterSize(t *testing.T) {
 			_, err := node.SetRetention(t.Context(), "probe", keep)
 			require.NoError(t, err)
 		}
-		// The lowest of several runs excludes occasional work such as a checkpoint. A scan
-		// would be in all of them.
+		// The lowest of several runs excludes occasional work such as a checkpoint, or the jobs that
+		// recur every 30 seconds. A scan would be in all of them.
 		lowest := func(f func()) int64 {
 			least := allocated(f)
-			for range 4 {
+			for range 11 {
 				least = min(least, allocated(f))
 			}
 			return least
 		}
 		cost := func() int64 { return (lowest(change) - lowest(func() {})) / 10 }
 		create("probe")
+
+		// A change rewrites the history of request IDs, so its cost rises until that history is full.
+		for range 300 {
+			change()
+		}
+
 		small := cost()
 		virtual.Sleep(time.Minute) // past the first scrub
 		for i := range topics {
