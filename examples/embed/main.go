@@ -14,7 +14,7 @@ func main() {
 	ctx := context.Background()
 	node, err := stele.Open(ctx, stele.Config{Dir: "hello-data"})
 	check(err)
-	defer node.Shutdown(ctx)
+	defer node.Shutdown(ctx) // in a cluster, give it a deadline
 	_, err = node.EnsureTopic(ctx, "greetings", stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}})
 	check(err)
 	producer, err := node.NewProducer(stele.ProducerConfig{})
