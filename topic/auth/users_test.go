@@ -127,7 +127,7 @@ var users = map[string]func(*world){
 			get(w.n.Problems(w.Ctx))
 		})
 	},
-	"Produces to orders, also once or in transactions": func(w *world) {
+	"Produces to orders, including with ProduceOnce or in transactions": func(w *world) {
 		s := w.serve(func(*service.Service) {})
 		w.repeatedly(func() {
 			p := get(s.Producer())
@@ -227,7 +227,7 @@ var users = map[string]func(*world){
 			get(w.n.AddPartitions(w.Ctx, "orders", size))
 		})
 	},
-	"Moves a group": func(w *world) {
+	"Changes a group's offsets": func(w *world) {
 		w.Write("orders", 0, record)
 		w.repeatedly(func() {
 			try(w.n.ResetGroup(w.Ctx, "billing", "orders", stele.FromEnd()))
