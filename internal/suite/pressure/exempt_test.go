@@ -34,6 +34,13 @@ func (c *cluster) whileShedding(w writer, step func(ctx context.Context)) {
 	for range 10 {
 		ctx := c.Within(deadline)
 		l.calls.Go(func() { step(ctx) })
+
+		// The newest calls are admitted first, so a step that had to wait would stay behind these.
+		time.Sleep(time.Microsecond)
+		for range capacity {
+			l.begin(deadline)
+		}
+
 		counts := l.offer(3*capacity, 3)
 		require.Greater(c, counts[shed], counts[success])
 	}
@@ -53,6 +60,14 @@ func TestExemptCallsSucceedInAnOverloadedPartition(t *testing.T) {
 		"several batches": func(_ *cluster, p *stele.Producer) func(context.Context) error {
 			large := stele.Record{Value: make([]byte, 40<<10)}
 			return func(ctx context.Context) error { return feature.ErrOf(p.Produce(ctx, orders, large, large)) }
+		},
+		"several batches and partitions": func(_ *cluster, p *stele.Producer) func(context.Context) error {
+			large := stele.Record{Value: make([]byte, 40<<10)}
+			all := []stele.Record{large, large}
+			for id := range 8 {
+				all = append(all, recordOf(id))
+			}
+			return func(ctx context.Context) error { return feature.ErrOf(p.Produce(ctx, orders, all...)) }
 		},
 		"acknowledgement": func(c *cluster, _ *stele.Producer) func(context.Context) error {
 			q, err := c.Current().CreateQueue(c.Ctx, orders, "jobs", stele.QueueConfig{Visibility: time.Hour})
@@ -83,7 +98,7 @@ func TestExemptCallsSucceedInAnOverloadedPartition(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			virtual.Test(t, func(t *testing.T) {
-				c := start(t, client, 1, smallestMemory)
+				c := start(t, client, 2, smallestMemory)
 				p := c.producer(c.Current(), stele.ProducerConfig{MaxBatchBytes: 64 << 10})
 				call := prepare(c, p)
 
