@@ -17,7 +17,7 @@ import (
 const (
 	upgradeName = "upgrade"
 	// oldCommit is the last release, and oldVersion its newest cluster version.
-	oldCommit  = "c964a50f"
+	oldCommit  = "cb53a8ee"
 	oldVersion = 9
 )
 

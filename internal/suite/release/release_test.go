@@ -28,7 +28,7 @@ import (
 func TestMain(m *testing.M) { testmain.Virtual(m) }
 
 // lastRelease is the one whose directories the quick suite opens.
-const lastRelease = "c964a50f"
+const lastRelease = "cb53a8ee"
 
 func TestReleasedDirectoriesOpen(t *testing.T) {
 	fixtures, err := filepath.Glob("testdata/*.zip")
