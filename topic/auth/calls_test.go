@@ -246,7 +246,7 @@ func queueCalls(ctx context.Context, n *stele.Node) []call {
 				return q.Run(ctx, func(context.Context, stele.QueueMessage) error { stop(); return nil })
 			})
 		}},
-		{"Queue.DeadLetters", "view topic:dead", func() error { return first(q.DeadLetters(ctx, stele.FromStart())) }},
+		{"Queue.DeadLetters", "view topic:dead", func() error { return awaitLetters(ctx, q, 5) }},
 		{"Queue.WaitingLetters", "view topic:dead", func() error { return first(q.WaitingLetters(ctx, stele.FromStart())) }},
 		{"Queue.CountLetters", "describe queue:in/q", func() error { return errOf(q.CountLetters(ctx)) }},
 		{"Queue.RedriveLetter", redrives, func() error { return errOf(q.RedriveLetter(ctx, 0)) }},
@@ -484,6 +484,23 @@ func TestCallsOfClients(t *testing.T) {
 		}
 		require.Equal(c, c.relayed, c.metric("stele_relay_bytes_total") > 0)
 	})
+}
+
+// awaitLetters lists a queue's dead letters until there are n. Rejected jobs arrive there after Reject has returned.
+func awaitLetters(ctx context.Context, q *stele.Queue, n int) error {
+	for {
+		listed := 0
+		for _, err := range q.DeadLetters(ctx, stele.FromStart()) {
+			if err != nil {
+				return err
+			}
+			listed++
+		}
+		if listed >= n {
+			return nil
+		}
+		time.Sleep(10 * time.Millisecond)
+	}
 }
 
 // Authorize restricts neither a member nor a client with a member's credential.
