@@ -198,21 +198,28 @@ func TestALoadWithoutItsChunksIsNotSkipped(t *testing.T) {
 
 func TestErasureRemovesALoadAndKeepsItsEffect(t *testing.T) {
 	longtest.SkipSlow(t)
+	eraseALoad(t, 0)
+	eraseALoad(t, 45*time.Minute) // the load is the first entry of its segment
+}
+
+func eraseALoad(t *testing.T, pause time.Duration) {
 	virtual.Test(t, func(t *testing.T) {
 		f := newFixture(t, 1, func(cfg *stele.Config) {
 			cfg.EraseWithin = time.Hour
 			cfg.Tick = 250 * time.Millisecond
 		})
-		f.Allow(time.Hour)
+		f.Allow(2 * time.Hour)
 		f.ctx = f.Ctx
 		r := f.open(0, new(list), state.Config{})
 		time.Sleep(15 * time.Minute) // a step of erasure must leave an unused machine empty
 
 		f.lead(r, 2)
+		time.Sleep(pause)
+
 		const old = `{"Items": ["kept"], "Dropped": "secret"}`
 		require.NoError(f, r.Load(f.ctx, func() (io.WriterTo, error) { return strings.NewReader(old), nil }))
 		require.Contains(f, f.Text(r.Topic()), "secret")
-		time.Sleep(15 * time.Minute)
+		time.Sleep(25 * time.Minute) // a step and a poll for each of two snapshots
 		require.NotContains(f, f.Text(r.Topic()), "secret")
 
 		require.Equal(f, []string{"kept"}, f.items(0))

@@ -13,6 +13,8 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/since"
+	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/internal/store/rsm"
 	"github.com/stelelog/stele/topic/state"
 )
@@ -259,5 +261,25 @@ func TestCloseInterruptsCallsWhileASnapshotIsBlocked(t *testing.T) {
 		require.ErrorIs(f, <-result, state.ErrClosed)
 		require.ErrorIs(f, r.ReadLocal(f.ctx, nil), state.ErrClosed)
 		require.ErrorIs(f, errOf(r.Propose(f.ctx, nil)), state.ErrClosed)
+	})
+}
+
+func TestErasureByACanaryLeavesAReadableSnapshot(t *testing.T) {
+	longtest.SkipSlow(t)
+	virtual.Test(t, func(t *testing.T) {
+		f := newFixture(t, 1, func(cfg *stele.Config) {
+			cfg.EraseWithin = time.Hour
+			cfg.Tick = 250 * time.Millisecond
+		})
+		f.Allow(time.Hour)
+		f.ctx = f.Ctx
+
+		r := f.open(0, new(canary), state.Config{})
+		f.add(r, 1, 1)
+		time.Sleep(14 * time.Minute) // more than a step and a poll, and less than one and a half steps
+		require.Contains(f, f.Text(r.Topic()), "new format")
+
+		require.NoError(f, r.Close(f.ctx))
+		require.Len(f, f.items(0), 1)
 	})
 }

@@ -31,12 +31,27 @@ func (r *Replica[R]) eraseLog(ctx context.Context) {
 		if due {
 			_, err = l.host.Loader.Roll(ctx, l.partition(snapshots), false)
 		}
+
+		if due && err == nil {
+			err = r.Snapshot(ctx)
+		}
+
 		// The log is trimmed to the snapshot before the last, which must be in the new segments too.
-		for i := 0; due && err == nil && i < 2; i++ {
+		if due && err == nil && !r.mayDeferSnapshot() {
 			err = r.Snapshot(ctx)
 		}
 		if due && err != nil && ctx.Err() == nil {
 			r.logger.Warn("cannot erase old commands; trying again later", zap.Error(err))
 		}
 	})
+}
+
+// mayDeferSnapshot reports whether the second snapshot of an erasure waits until the log is due again. Two in a row
+// would trim the last one that the host's other builds can read.
+func (r *Replica[R]) mayDeferSnapshot() bool {
+	p := r.progress()
+
+	// A trimmed log of two entries counts as erased, although the first may be a load.
+	dueAgain := p.previous.next == 0 || p.next-p.previous.next > 2
+	return r.hostFormat && dueAgain
 }

@@ -27,7 +27,7 @@ import (
 //
 // The longest chain takes four steps: two for the history, one for the snapshots that have copied it, and one for
 // the journal that has carried those. Each part goes by append times or a stored time, or runs at every start, so
-// restarts put nothing off.
+// restarts put nothing off. A state machine of the host has no history, and takes up to a step for each snapshot.
 const (
 	// ErasureSteps is the number of steps in Config.EraseWithin.
 	ErasureSteps = 6
