@@ -318,14 +318,18 @@ func (n *Node) sendReadiness(ctx context.Context, changes chan Readiness) {
 //
 // A node that is being decommissioned also responds with 503 and the code "draining", from the time
 // that its last replica has left. Five seconds later it begins to refuse writes with [ErrDraining].
+// [Node.WaitToStop] skips that delay on an empty node that was not probed in the last five seconds.
 func (n *Node) ReadyHandler() http.Handler { return probeHandler(n.readyProbe) }
 
 // readyProbe is Readiness for load balancers. A drained node stays ready for all other
 // purposes: it still reads, votes and can cancel its decommission.
 func (n *Node) readyProbe() (ok bool, code, reason string) {
 	r := n.Readiness()
-	if p := n.parts.Load(); r.Ready() && p.gate.Closing() {
-		return false, "draining", "the node is leaving the cluster, and its last replica has moved"
+	if p := n.parts.Load(); r.Ready() {
+		if p.gate.Closing() {
+			return false, "draining", "the node is leaving the cluster, and its last replica has moved"
+		}
+		p.gate.NoteProbe()
 	}
 	return r.Ready(), string(r.Code), r.Reason
 }

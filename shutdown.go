@@ -171,8 +171,9 @@ func stopPlan(name string, node NodeID, outage insync.Outage) StopPlan {
 // and a restart with the same directory cancels it.
 //
 // In a cluster with one or two voters, it is enough that one member stays. A disposable member without a
-// replica, vote or backlog waits for no replacement and no quorum: if the cluster cannot remove it
-// within 15 seconds, WaitToStop returns nil regardless, and does so at once if the node is not ready.
+// replica, vote or backlog waits for no replacement and no quorum. WaitToStop returns nil as soon as its removal is
+// certain, which takes five seconds only if [Node.ReadyHandler] must first warn a load balancer. It also
+// returns nil if such a node is not ready, and after 15 seconds in any case.
 //
 // A node that is made disposable, and stopped before it has delivered its earlier Accept backlog,
 // leaves as if an operator had decommissioned it.
@@ -233,6 +234,7 @@ func (n *Node) handOver(ctx context.Context) error {
 		Removed:  n.wasRemoved,
 		Depart:   n.requestDeparture,
 		Empty:    n.holdsNothing,
+		Leaving:  n.isLeaving,
 		Unready: func() string {
 			if r := n.Readiness(); !r.Ready() {
 				return r.String()
@@ -248,11 +250,26 @@ func (n *Node) holdsNothing() bool {
 	return p != nil && p.disposal.Empty()
 }
 
+// isLeaving reports whether this node's departure can no longer be canceled.
+func (n *Node) isLeaving() bool {
+	p := n.parts.Load()
+	if p == nil {
+		return false
+	}
+
+	self, _ := p.meta.Member(n.ids().Node)
+	return self.Liveness.Leaving()
+}
+
 // requestDeparture tells the agent to leave. It describes how far the decommission is, or why it has not begun.
 func (n *Node) requestDeparture() (state string, begun bool) {
 	p := n.parts.Load()
 	if p == nil {
 		return n.notMemberReason(), false
+	}
+
+	if p.disposal.Empty() { // nothing else would delay its stop
+		p.gate.SkipNeedlessNotice()
 	}
 	p.disposal.Stop()
 

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"runtime"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -297,6 +298,9 @@ func (n *Node) startMemberTasks(p *parts, place membership.Joined, joined bool) 
 // accept records, until ctx ends.
 func (n *Node) followMembers(ctx context.Context, p *parts, self NodeID) error {
 	meta := p.meta
+	departures := meta.Departures()
+	isDraining := func(m metastore.Member) bool { return m.Liveness.Draining() }
+
 	for {
 		_, changed := meta.Watch()
 		if members := meta.Members(); len(members) > 0 {
@@ -304,6 +308,13 @@ func (n *Node) followMembers(ctx context.Context, p *parts, self NodeID) error {
 			n.net.LearnPlanTag(meta.Recoveries(), n.identity)
 		}
 		p.gate.Update(meta, p.topics, self)
+
+		// A draining member that holds nothing can leave at once. Other changes wait for the next pass: the
+		// members of a new fleet mark themselves disposable one by one, and the first would lose its vote.
+		if latest := meta.Departures(); latest != departures && slices.ContainsFunc(meta.Members(), isDraining) {
+			departures = latest
+			p.steward.Wake()
+		}
 
 		select {
 		case <-changed:

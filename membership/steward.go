@@ -74,7 +74,7 @@ type Steward struct {
 		leader  *leaderState // nil unless this node leads
 		flushed time.Duration
 		urgent  bool // flush heartbeats without waiting for FlushEvery
-		calling map[raftlog.NodeID]bool
+		calling map[BacklogRequest]bool
 		spared  bool     // the last pass left unresponsive voters unmarked, to keep a live majority
 		behind  []string // members last logged as blocking an upgrade
 		// reported holds the last report on each subject, to suppress repeats.
@@ -109,7 +109,7 @@ func NewSteward(cfg StewardConfig) (*Steward, error) {
 	cfg.FlushEvery = cmp.Or(cfg.FlushEvery, 5*time.Second)
 
 	s := &Steward{cfg: cfg, start: cfg.Clock.Now(), poke: make(chan struct{}, 1), confLock: make(chan struct{}, 1)}
-	s.mu.calling = map[raftlog.NodeID]bool{}
+	s.mu.calling = map[BacklogRequest]bool{}
 	s.mu.reported = map[string]string{}
 	s.mu.rejected = map[raftlog.Nonce]time.Duration{}
 	return s, nil

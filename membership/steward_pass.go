@@ -261,8 +261,11 @@ func (s *Steward) failed(what string, err error) {
 // probeInterval is the delay after a successful probe of a node.
 const probeInterval = 2 * time.Second
 
+// confirmDelay is the delay before a second request to a draining member that still accepts records.
+const confirmDelay = 100 * time.Millisecond
+
 // probeMembers calls learners to check their reachability, and draining members to get their
-// backlog. At most one call per node is in flight.
+// backlog. At most one call of each kind per node is in flight.
 func (s *Steward) probeMembers(ctx context.Context, f *Facts, running *sync.WaitGroup) {
 	for i := range f.Members {
 		k := &f.Members[i]
@@ -276,21 +279,24 @@ func (s *Steward) probeMembers(ctx context.Context, f *Facts, running *sync.Wait
 
 		promotable := k.Seat == SeatLearner && !k.Liveness.Observer
 		needsProbe := !k.Self && (drains || promotable)
-		if !needsProbe || !s.beginCall(k.Node) {
-			continue
-		}
-
 		req := BacklogRequest{Node: k.Node, Nonce: k.Nonce, Draining: drains}
-		running.Go(func() { s.probe(ctx, req, basis) })
+		if needsProbe && s.beginCall(req) {
+			running.Go(func() { s.probe(ctx, req, basis) })
+		}
 	}
 }
 
-// probe sends req and records the result. The node cannot be probed again until probe returns.
+// probe sends req and records the result. The request is not repeated until probe returns.
 func (s *Steward) probe(ctx context.Context, req BacklogRequest, basis metastore.Judged) {
-	b, reached := s.requestBacklog(ctx, req)
-	b.Asked = req.Draining
-	s.noteBacklog(req.Node, b, basis)
-	s.endCall(req.Node, !reached)
+	b, reached := s.probeOnce(ctx, req, basis)
+
+	// The first request makes a member stop accepting records, which it confirms only after a sync.
+	if b.Known && b.Count == 1 && clock.Sleep(ctx, s.cfg.Clock, confirmDelay, nil) == nil {
+		b, reached = s.probeOnce(ctx, req, basis)
+	}
+	if b.Known && b.Count == 0 {
+		s.Wake() // the member may be waiting for its removal
+	}
 
 	// After a failure the next pass retries, so that FailureMemory does not expire between calls.
 	if reached {
@@ -299,16 +305,27 @@ func (s *Steward) probe(ctx context.Context, req BacklogRequest, basis metastore
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	delete(s.mu.calling, req.Node)
+	delete(s.mu.calling, req)
 }
 
-func (s *Steward) beginCall(node raftlog.NodeID) bool {
+func (s *Steward) probeOnce(ctx context.Context, req BacklogRequest, basis metastore.Judged) (b Backlog, reached bool) {
+	b, reached = s.requestBacklog(ctx, req)
+	b.Asked = req.Draining
+	if b.Asked { // the late result of the other kind of probe must not replace a backlog
+		s.noteBacklog(req.Node, b, basis)
+	}
+
+	s.endCall(req.Node, !reached)
+	return b, reached
+}
+
+func (s *Steward) beginCall(req BacklogRequest) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.mu.calling[node] {
+	if s.mu.calling[req] {
 		return false
 	}
-	s.mu.calling[node] = true
+	s.mu.calling[req] = true
 	return true
 }
 

@@ -21,10 +21,11 @@ const StillAccepting = 1
 // mutex makes reading the state and acting on it atomic, so that a stale read cannot undo a
 // newer decision.
 type Gate struct {
-	Notice time.Duration // set before the first use
+	Notice time.Duration // set before the first use, and then guarded by mu
 
 	mu       sync.Mutex
 	closesAt time.Time // zero unless the node is draining and has no replicas
+	probed   time.Time // see NoteProbe
 }
 
 type memberSource interface {
@@ -76,6 +77,22 @@ func (d *Gate) updateLocked(members memberSource, topics drainer, self raftlog.N
 		d.closesAt = clock.System().Now().Add(d.Notice)
 	}
 	return true
+}
+
+// NoteProbe records that the node has passed its ready probe.
+func (d *Gate) NoteProbe() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.probed = clock.System().Now()
+}
+
+// SkipNeedlessNotice drops the notice, unless a recent probe shows that a load balancer sends requests here.
+func (d *Gate) SkipNeedlessNotice() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if clock.System().Now().Sub(d.probed) >= d.Notice {
+		d.Notice = 0
+	}
 }
 
 // Closing reports whether the node refuses produce requests, or soon will.

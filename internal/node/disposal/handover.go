@@ -16,11 +16,11 @@ import (
 // handOverPoll is how often a stopping disposable node looks at its progress.
 const handOverPoll = time.Second
 
-// emptyLimit is how long a node that holds nothing waits for its removal, which normally takes a little
-// longer than the notice to load balancers. Without the removal, it is listed as down for ten minutes.
-//
-// An empty node cannot skip that notice, because it takes writes for other nodes' partitions. Nor can it stop before
-// its removal, because the leader must first hear from it that those writes have ended.
+// emptyPoll replaces handOverPoll on a node that holds nothing.
+const emptyPoll = 100 * time.Millisecond
+
+// emptyLimit is how long a node that holds nothing waits for its removal, which normally takes a few round
+// trips. Until then, the leader may still be giving it a vote.
 const emptyLimit = 15 * time.Second
 
 // HandOver follows the departure of a disposable member that is stopping.
@@ -33,13 +33,14 @@ type HandOver struct {
 	Ended   func() error           // returns nil unless the node is closed, removed or failed
 	Removed func() bool
 	Empty   func() bool   // see Agent.Empty
+	Leaving func() bool   // the cluster will remove the node without its help
 	Unready func() string // says why the node is not ready, as without a quorum, or returns ""
 	// Depart requests the departure, and may be repeated. It describes how far the decommission is, or
 	// why it has not begun.
 	Depart func() (state string, begun bool)
 }
 
-// Wait returns nil once the node has been removed, or if it holds nothing and cannot be removed now. If ctx
+// Wait returns nil once the node has been removed, or if it holds nothing and waiting would not help. If ctx
 // or the node ends first, the error says what is left and has the outcome Unknown.
 func (h HandOver) Wait(ctx context.Context) error {
 	waiting := h.Problems.Track(problem.StopWaiting)
@@ -56,7 +57,7 @@ func (h HandOver) Wait(ctx context.Context) error {
 
 		empty := h.Empty()
 		unready := h.Unready()
-		if empty && (ended != nil || unready != "" || clock.System().Now().Sub(began) >= emptyLimit) {
+		if empty && (h.Leaving() || ended != nil || unready != "" || clock.System().Now().Sub(began) >= emptyLimit) {
 			return nil
 		}
 
@@ -79,6 +80,10 @@ func (h HandOver) Wait(ctx context.Context) error {
 			h.Logger.Warn("waiting to stop", zap.String("reason", state))
 		}
 
-		_ = clock.Sleep(ctx, clock.System(), handOverPoll, changed) // the next round sees that ctx has ended
+		poll := handOverPoll
+		if empty {
+			poll = emptyPoll
+		}
+		_ = clock.Sleep(ctx, clock.System(), poll, changed) // the next round sees that ctx has ended
 	}
 }

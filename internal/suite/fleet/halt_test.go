@@ -53,6 +53,26 @@ func TestAnUndoHaltsWhileACrashedDiskHasAMajority(t *testing.T) {
 	})
 }
 
+// If no member has passed its probe, a halt would leave the load balancer without any node.
+func TestOfflinePartitionsHaltNoNodeWhileNoMemberHasPassed(t *testing.T) {
+	longtest.Skip(t)
+	run(t, options{size: 5, disposable: true, configure: slowTicks}, func(f *fleet) {
+		f.fill(10, bulkRecord)
+		f.terminate(f.all()[3:]...)
+		survivors := f.all()
+
+		replacement := f.launch(1)[0]
+		f.requireHalt(replacement, "are down", "old image in place")
+
+		// A fixed member forgets at a restart that it has passed.
+		f.restartWith(func(cfg *stele.Config) {
+			slowTicks(cfg)
+			cfg.Disposable = false
+		}, survivors...)
+		f.waitInSync(replacement)
+	})
+}
+
 func TestAFleetOfOneHandsOver(t *testing.T) {
 	longtest.SkipSlow(t)
 	run(t, options{size: 1, disposable: true, configure: slowTicks}, func(f *fleet) {
@@ -244,8 +264,45 @@ func TestAnEmptyObserverWaitsForNoReplacement(t *testing.T) {
 
 		began := time.Now()
 		f.retire(observer...)
-		require.Less(f, time.Since(began), 15*time.Second, "only the notice to load balancers and the removal take time")
+		require.Less(f, time.Since(began), time.Second)
 		f.until(5*time.Second, "it is no member", func() bool { return len(f.first().Members()) == 3 })
+	})
+}
+
+func TestAnEmptyStandbyStopsAtOnce(t *testing.T) {
+	longtest.SkipSlow(t)
+	run(t, options{size: 3, disposable: true, configure: slowTicks}, func(f *fleet) {
+		// The stops fall at different points between the leader's probes.
+		for step := range time.Duration(4) {
+			standby := f.launch(1)[0]
+			f.waitInSync(standby)
+			virtual.Sleep(step * 600 * time.Millisecond)
+
+			began := time.Now()
+			require.NoError(f, standby.node().Shutdown(f.within(time.Minute)))
+			require.Less(f, time.Since(began), 500*time.Millisecond)
+
+			f.terminate(standby)
+			f.until(5*time.Second, "it is no member", func() bool { return len(f.first().Members()) == 3 })
+		}
+	})
+}
+
+func TestAnEmptyNodeWarnsALoadBalancerThatProbesIt(t *testing.T) {
+	longtest.SkipSlow(t)
+	run(t, options{size: 3, disposable: true, configure: slowTicks}, func(f *fleet) {
+		standby := f.launch(1)[0]
+		f.waitInSync(standby)
+		probe := standby.node().ReadyHandler().ServeHTTP
+		require.HTTPSuccess(f, probe, "GET", "/ready", nil)
+
+		stopped := make(chan error, 1)
+		go func() { stopped <- standby.node().WaitToStop(f.within(time.Minute)) }()
+
+		virtual.Sleep(4 * time.Second)
+		require.HTTPBodyContains(f, probe, "GET", "/ready", nil, "draining")
+		require.Empty(f, stopped)
+		require.NoError(f, <-stopped)
 	})
 }
 

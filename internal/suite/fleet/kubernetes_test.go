@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/stelelog/stele"
@@ -59,6 +60,8 @@ type deployment struct {
 
 	crashing bool          // the new release has begun to crash
 	uptime   time.Duration // of each of its processes from then on
+
+	killed atomic.Bool // the grace period of a pod has run out
 
 	deleted int
 	changed time.Time // when a pod was last created or deleted
@@ -183,6 +186,9 @@ func (d *deployment) deletePod(p *pod) {
 	d.evictions.Go(func() {
 		defer close(p.stopped)
 		_ = node.Shutdown(ctx) // Kubernetes ignores the exit status
+		if ctx.Err() != nil {
+			d.killed.Store(true)
+		}
 	})
 }
 

@@ -134,7 +134,7 @@ func (u undo) isExcepted(d *deployment, undone time.Time) bool {
 
 	probed := slices.ContainsFunc(d.pods, func(p *pod) bool { return p.probed && !p.created.Before(undone) })
 	require.False(d, probed, "a probe has passed, and %s has lost a majority of its disks", group)
-	require.True(d, (u.crashes && d.size == 1) || u.grace == shortGrace, "%s has lost a majority of its disks", group)
+	require.True(d, (u.crashes && d.size == 1) || (u.grace == shortGrace && d.killed.Load()), "%s has lost a majority of its disks", group)
 	return true
 }
 
