@@ -16,6 +16,8 @@ const (
 type ByteLimit struct {
 	Bytes    int // the current limit
 	Min, Max int
+	// ExtraDelay is how much longer than QueueDelay requests may wait.
+	ExtraDelay time.Duration
 	// Shortest is the latency without queues, or 0 if it is yet to be measured.
 	Shortest time.Duration
 
@@ -32,6 +34,6 @@ func (l *ByteLimit) Observe(s Sample, now time.Time) {
 	}
 
 	// A request may just miss a sync and wait for the next, which doubles its latency without any queue.
-	target := min(2*l.Shortest+QueueDelay, maxTarget)
+	target := min(2*l.Shortest+QueueDelay+l.ExtraDelay, maxTarget)
 	l.Bytes = max(int(min(s.adjust(float64(l.Bytes), target, 0), float64(l.Max))), l.Min)
 }
