@@ -33,6 +33,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/deliver/spool"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/copystate"
+	"github.com/stelelog/stele/topic/internal/overload"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -71,7 +72,7 @@ type Service struct {
 	spool      *spool.Spool
 	dispatcher outbox.Dispatcher
 	gate       gate
-	limiters   limiters
+	limiters   overload.Set[ext.Partition] // the zero Partition stands for the local disk
 	unsynced   *semaphore.Weighted
 	opened     time.Time
 	start      func()
@@ -196,6 +197,22 @@ func (s *Service) accept(ctx context.Context, name string, partition *uint32, re
 		return Delivery{}, s.awaitDelivery(ctx, d)
 	}
 	return d, nil
+}
+
+// limiterFor returns the limiter of a call. A call that awaits delivery uses that of its first partition, so that
+// an unavailable partition delays no other.
+func (s *Service) limiterFor(topic string, first ext.Partition, awaitsDelivery bool) *overload.Limiter {
+	if !awaitsDelivery {
+		first = ext.Partition{}
+	}
+
+	return s.limiters.Get(first, func() *overload.Limiter {
+		what := "this node's disk"
+		if awaitsDelivery {
+			what = overload.Name(topic, first.Index)
+		}
+		return s.host.Overload().NewLimiter(s.env.Life, what)
+	})
 }
 
 // store adds items to the spool, and waits until they are synced.

@@ -29,7 +29,7 @@ var (
 	// 24 idle hours or 10,000 other producers.
 	ErrUnknownProducer = raftlog.Refused(errors.New("topic: unknown producer"))
 	// ErrOverloaded rejects records because too many of the partition's bytes await a quorum, or
-	// because other writes took all capacity until their deadline. It matches raftlog.ErrOverloaded.
+	// because other writes took all capacity until their context ended. It matches raftlog.ErrOverloaded.
 	ErrOverloaded = raftlog.Retry(fmt.Errorf("topic: the partition: %w", raftlog.ErrOverloaded))
 	// ErrPartitionClosed is returned by a local replica that has been closed.
 	ErrPartitionClosed = raftlog.Retry(errors.New("topic: the partition's replica is closed"))

@@ -51,6 +51,7 @@ type cluster struct {
 	network   pipenet.Network
 	caller    string
 	diskRate  atomic.Int64 // of each member, in bytes per second; 0 is unlimited
+	syncTime  atomic.Int64 // the nanoseconds that each sync of a journal or spool takes on top of diskRate
 	lazyDisks atomic.Bool  // see disk
 }
 
@@ -119,6 +120,10 @@ func (d *disk) operate(op simfs.Op) error {
 	rate := d.diskRate.Load()
 	if rate == 0 || strings.Contains(op.Path, "/state/") || strings.Contains(op.Path, "/meta/") {
 		return nil
+	}
+
+	if op.Kind == simfs.OpSync && (strings.Contains(op.Path, "/journal/") || strings.Contains(op.Path, "/ingress/")) {
+		time.Sleep(time.Duration(d.syncTime.Load()))
 	}
 
 	d.mu.Lock()

@@ -3,7 +3,10 @@
 package pressure
 
 import (
+	"bytes"
 	"context"
+	"fmt"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -14,6 +17,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/virtual"
+	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/kv"
 )
 
@@ -107,6 +111,52 @@ func TestExemptCallsSucceedInAnOverloadedPartition(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestCallsWithoutAcknowledgementsAreNeverShed(t *testing.T) {
+	longtest.Skip(t)
+	virtual.Test(t, func(t *testing.T) {
+		l := &load{cluster: start(t, client, 1, smallestMemory)}
+		p := l.producer(l.Current(), stele.ProducerConfig{
+			Acks:             stele.AcksNone,
+			MaxBufferedBytes: 256 << 10,
+		})
+		l.write = func(ctx context.Context, id int) error { return feature.ErrOf(p.Produce(ctx, orders, recordOf(id))) }
+		defer l.calls.Wait()
+
+		l.limit(bottleneck{diskBytes: 200 * recordBytes})
+		defer l.limit(bottleneck{})
+		l.offer(600, 10)
+
+		counts := l.offer(600, 20)
+		require.Positive(t, counts[success])
+		require.Positive(t, counts[rejected], "no call has waited for the buffer until its deadline")
+		require.Zero(t, counts[shed])
+	})
+}
+
+func TestARestoreSucceedsInAnOverloadedCluster(t *testing.T) {
+	longtest.Skip(t)
+	virtual.Test(t, func(t *testing.T) {
+		c := start(t, member, 1, smallestMemory)
+		c.Create("saved", stele.TopicConfig{})
+		c.Write("saved", 0, recordOf(1), recordOf(2))
+
+		var file bytes.Buffer
+		c.OK(backup.Write(c.Ctx, c.Current(), &file, backup.Config{Topics: []string{"saved"}}))
+
+		// A restore takes many commits, so the deadline of one call is too short for it.
+		var copies atomic.Int32
+		c.whileShedding(records(c), func(context.Context) {
+			cfg := backup.RestoreConfig{Rename: map[string]string{"saved": fmt.Sprint("copy-", copies.Add(1))}}
+			_, err := backup.Restore(c.Within(10*deadline), c.Current(), cfg, bytes.NewReader(file.Bytes()))
+			assert.NoError(t, err)
+		})
+
+		for i := range copies.Load() {
+			require.Len(t, c.Read(fmt.Sprint("copy-", i+1)), 2)
+		}
+	})
 }
 
 func TestExpiryIsExemptInAnOverloadedStore(t *testing.T) {

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/longtest"
@@ -95,30 +94,51 @@ func TestAnImportLeavesASilentLeader(t *testing.T) {
 	})
 }
 
+// writerToAll returns a function that writes a record of some size to each partition, and returns how long that took.
+func (c *cluster) writerToAll(partitions uint32) func(bytes int) time.Duration {
+	producer := c.producer(c.Current(), stele.ProducerConfig{})
+	return func(bytes int) time.Duration {
+		began := time.Now()
+		var calls sync.WaitGroup
+		for p := range partitions {
+			calls.Go(func() {
+				_, err := producer.ProduceTo(c.Ctx, orders, p, stele.Record{Value: make([]byte, bytes)})
+				assert.NoError(c, err)
+			})
+		}
+		calls.Wait()
+		return time.Since(began)
+	}
+}
+
 // Only a few large batches fit in the window of a node. The others must not each wait for a timeout of their own.
 func TestAllPartitionsLeaveASilentLeaderTogether(t *testing.T) {
 	const partitions = 48
 	virtual.Test(t, func(t *testing.T) {
 		c := start(t, client, partitions, 0)
-		producer, err := c.Current().NewProducer(stele.ProducerConfig{})
-		require.NoError(t, err)
-
-		writeToAll := func(bytes int) time.Duration {
-			began := time.Now()
-			var calls sync.WaitGroup
-			for p := range uint32(partitions) {
-				calls.Go(func() {
-					_, err := producer.ProduceTo(c.Ctx, orders, p, stele.Record{Value: make([]byte, bytes)})
-					assert.NoError(t, err)
-				})
-			}
-			calls.Wait()
-			return time.Since(began)
-		}
+		writeToAll := c.writerToAll(partitions)
 		writeToAll(1)
 
 		c.Partition(1)
 		c.CutClient(c.Current(), 1)
 		assert.Less(t, writeToAll(300_000), 4*time.Second, "two timeouts")
+	})
+}
+
+func TestAllPartitionsReturnToALeaderThatWasOnlySlow(t *testing.T) {
+	longtest.SkipSlow(t)
+	const partitions = 48
+	virtual.Test(t, func(t *testing.T) {
+		c := start(t, client, partitions, 0)
+		writeToAll := c.writerToAll(partitions)
+		writeToAll(1)
+
+		c.network.SetLink(client, pipenet.Link{Delay: 2200 * time.Millisecond})
+		time.AfterFunc(time.Second, func() { c.limitLink(0) })
+
+		took := writeToAll(300_000)
+		assert.Greater(t, took, 2*time.Second, "no attempt has timed out")
+		assert.Less(t, took, 6*time.Second, "three timeouts; it takes 5 s even if no partition leaves early")
+		assert.Less(t, writeToAll(1), 50*time.Millisecond)
 	})
 }

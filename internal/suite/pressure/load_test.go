@@ -51,7 +51,7 @@ type load struct {
 	last   [fates]error
 }
 
-func (l *load) call(ctx context.Context) {
+func (l *load) call(ctx context.Context) fate {
 	l.mu.Lock()
 	id := len(l.byID)
 	l.byID = append(l.byID, pending)
@@ -65,6 +65,7 @@ func (l *load) call(ctx context.Context) {
 	l.byID[id] = f
 	l.counts[f]++
 	l.last[f] = err
+	return f
 }
 
 // takeCounts returns the calls that have ended since it was last called, by fate.

@@ -86,6 +86,37 @@ func TestManyClientsShareAnOverloadedCluster(t *testing.T) {
 	runCell(t, way{name: "records", writer: recordsOfManyClients, useful: 80}, slowDisks, client)
 }
 
+func TestSimpleHandlersOverloadManyPartitions(t *testing.T) {
+	runCell(t, way{name: "no deadlines", writer: withoutDeadline(records), useful: 80}, slowDisks, member)
+	runCell(t, way{name: "accepts", writer: withoutDeadline(accepts), useful: 80}, slowDisks, member)
+	runCell(t, way{name: "a producer per request", writer: producerPerRequest, useful: 80}, thinLink, client)
+}
+
+func TestAGrowingStoreKeepsUsefulWorkDuringItsSnapshots(t *testing.T) {
+	longtest.Skip(t)
+	virtual.Test(t, func(t *testing.T) {
+		l := &load{cluster: start(t, member, 1, smallestMemory)}
+		l.writer = distinctKeys(l.cluster)
+		defer l.calls.Wait()
+
+		// The store doubles between snapshots, so a value is in two of them on average. The disk writes
+		// it twice for each, and once as a command.
+		capacity := int(slowDisks.diskBytes / recordBytes / 5)
+		const offered = 6000
+
+		l.limit(slowDisks)
+		l.offer(offered, 6)
+		for range 6 {
+			useful := l.offer(offered, 4)[success] / 4
+			t.Logf("%d calls a second succeed", useful)
+			assert.GreaterOrEqual(t, useful, capacity)
+		}
+
+		l.limit(bottleneck{})
+		l.requireTrueOutcomes()
+	})
+}
+
 func TestOneCallPerPartitionCanBeTooMany(t *testing.T) {
 	longtest.Skip(t)
 	virtual.Test(t, func(t *testing.T) {

@@ -175,6 +175,19 @@ func keys(c *cluster) writer {
 	}
 }
 
+// distinctKeys keeps every value, so its store grows.
+func distinctKeys(c *cluster) writer {
+	w := keys(c)
+	store, err := kv.Open(c.Ctx, c.Current(), "keys", kv.Config{HistoryBytes: 1 << 20})
+	require.NoError(c, err)
+
+	w.write = func(ctx context.Context, id int) error {
+		_, err := store.Put(ctx, keyOf(id), valueOf(id))
+		return err
+	}
+	return w
+}
+
 func schedules(c *cluster) writer {
 	scheduler, err := schedule.Open(c.Ctx, c.Current(), "reminders", schedule.Config{})
 	require.NoError(c, err)

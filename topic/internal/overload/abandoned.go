@@ -9,17 +9,11 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 )
 
-// No Limiter protects a call without a deadline, or the call of a producer that was created for one request. Under
-// overload such calls are not shed, but abandoned: their callers give up. The Monitor lists that too.
+// Under overload, some calls are not shed, but abandoned: their callers give up. That happens to calls that pass no
+// Limiter, and to all calls if even one at a time is too slow. The Monitor lists that too.
 
-const (
-	// countFor is the time after which the counts of abandoned and successful calls start again.
-	countFor = 5 * time.Second
-	// Some callers give up on any service. Overload takes at least fewestAbandoned calls, and at least one for
-	// every successesPerAbandoned successful calls.
-	fewestAbandoned       = 10
-	successesPerAbandoned = 4
-)
+// countFor is the time after which the counts of abandoned and successful calls start again.
+const countFor = 5 * time.Second
 
 // callCounts counts a node's calls for countFor after a call was abandoned.
 type callCounts struct {
@@ -51,10 +45,18 @@ func (m *Monitor) NoteAbandoned(what string, waited time.Duration) {
 	succeeded := c.succeeded.Swap(0)
 	if c.abandoned >= fewestAbandoned && c.abandoned*successesPerAbandoned >= succeeded {
 		m.failLocked(now, what+" is overloaded, and callers give up on calls that may still take effect; "+
-			"give each call a deadline and share one producer, so that the excess calls are shed instead")
+			"allow them more time, make them smaller, or reduce other writes such as imports")
 	}
 	c.began = now
 	c.abandoned = 0
+}
+
+// noteUnserved counts a call that has left a Limiter in which no call succeeded meanwhile. It lists nothing by
+// itself, because only the admitted calls can tell overload from an outage.
+func (m *Monitor) noteUnserved() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.counts.abandoned++
 }
 
 // NoteAvailable reports a sign that the queue behind l works, such as a write that finished after its caller gave up.
@@ -65,13 +67,14 @@ func (l *Limiter) NoteAvailable() {
 	}
 }
 
-// noteUnlimited counts the result of a call without a deadline.
-func (l *Limiter) noteUnlimited(began, now time.Time, err error) {
+// noteResult counts an admitted call, unless it goes through a producer, which counts its calls itself and never
+// calls NoteAvailable.
+func (l *Limiter) noteResult(now time.Time, waited time.Duration, err error) {
 	switch {
+	case l.available.Load() <= now.Add(-lapse).UnixNano():
 	case err == nil:
-		l.NoteAvailable()
 		l.monitor.NoteSuccess()
-	case errors.Is(err, context.Canceled) && l.available.Load() > now.Add(-lapse).UnixNano():
-		l.monitor.NoteAbandoned(l.what, now.Sub(began))
+	case errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
+		l.monitor.NoteAbandoned(l.what, waited)
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/wire"
 	"github.com/stelelog/stele/topic/record"
@@ -24,11 +25,19 @@ type Limiter struct {
 	what    string
 
 	available atomic.Int64 // the time of the last NoteAvailable, in Unix nanoseconds
-	limiting  atomic.Bool  // whether rule had a limit when a call last ended, which is when limits begin
+
+	// A call without a deadline may never end, so it must not take the room of a call that has one.
+	timed, untimed class
+}
+
+// A class holds the calls of a Limiter that share a limit.
+type class struct {
+	limiter  *Limiter
+	limiting atomic.Bool // whether rule had a limit when a call last ended, which is when limits begin
 
 	mu        sync.Mutex
 	rule      rule
-	waiting   list.List // of *waiter, the newest first; each is a blocked caller with a deadline
+	waiting   list.List // of *waiter, the newest first; each is a blocked caller
 	successes uint64
 	lastLate  error // of the last call that missed its deadline
 }
@@ -36,105 +45,137 @@ type Limiter struct {
 // NewLimiter returns a Limiter for the writes to what, as in "partition orders/3". Once life has ended, it admits
 // every call, so that the call fails for that reason.
 func (m *Monitor) NewLimiter(life context.Context, what string) *Limiter {
-	return &Limiter{
+	l := &Limiter{
 		monitor: m,
 		life:    life,
 		what:    what,
 	}
+	l.timed.limiter = l
+	l.untimed.limiter = l
+	return l
+}
+
+// classOf returns the class of calls with or without a deadline.
+func (l *Limiter) classOf(timed bool) *class {
+	if timed {
+		return &l.timed
+	}
+	return &l.untimed
 }
 
 type waiter struct {
-	deadline  time.Time
+	arrived   time.Time
 	timeout   time.Duration
-	successes uint64      // of the Limiter, on arrival
-	admitted  chan Ticket // receives once
+	maxWait   time.Duration // of its rule, on arrival
+	successes uint64        // of its class, on arrival
+	admitted  chan Ticket   // receives once
 }
 
 // A Ticket stands for an admitted call. The methods of the zero Ticket do nothing.
 type Ticket struct {
-	limiter  *Limiter
-	call     call
-	deadline time.Time // zero if the call has none; the rule then does not know of the call
+	class   *class
+	call    call
+	arrived time.Time
 }
 
 // Admit waits until a call may begin. The caller must then call Done or Discard on the Ticket, once. A call
-// without a deadline never waits, nor does one whose ctx is nil or has ended.
+// never waits if its ctx is nil, cannot end or has ended. If ctx has no deadline, the wait is bounded.
 //
 // If ctx ends during the wait, the error matches ctx.Err() and has the outcome Retry.
-func (l *Limiter) Admit(ctx context.Context) (Ticket, error) {
+func (l *Limiter) Admit(ctx context.Context) (Ticket, error) { return l.AdmitUntil(ctx, nil) }
+
+// AdmitUntil is like Admit, but also admits the call once closed is closed, as it does when its life ends.
+func (l *Limiter) AdmitUntil(ctx context.Context, closed <-chan struct{}) (Ticket, error) {
 	if l == nil || ctx == nil || ctx.Done() == nil || ctx.Err() != nil {
 		return Ticket{}, nil
 	}
 
 	now := clock.System().Now()
-	deadline, ok := ctx.Deadline()
-	if !ok {
-		return Ticket{limiter: l, call: call{admitted: now}}, nil
+	timeout := noTimeout
+	if deadline, ok := ctx.Deadline(); ok {
+		timeout = min(deadline.Sub(now), noTimeout-1)
 	}
-	timeout := deadline.Sub(now)
+	c := l.classOf(timeout != noTimeout)
 
-	l.mu.Lock()
-	l.rule.relax(now)
-	if l.rule.admits(timeout) {
-		t := Ticket{l, l.rule.begin(now, timeout), deadline}
-		l.mu.Unlock()
+	c.mu.Lock()
+	c.rule.relax(now)
+	if c.rule.admits(timeout) {
+		t := Ticket{c, c.rule.begin(now, timeout), now}
+		c.mu.Unlock()
 		return t, nil
 	}
 
-	l.rule.needed = now
-	place := l.waiting.PushFront(&waiter{
-		deadline:  deadline,
+	c.rule.needed = now
+	place := c.waiting.PushFront(&waiter{
+		arrived:   now,
 		timeout:   timeout,
-		successes: l.successes,
+		maxWait:   c.rule.maxWait(),
+		successes: c.successes,
 		admitted:  make(chan Ticket, 1),
 	})
-	l.mu.Unlock()
-	return l.wait(ctx, place)
+	c.mu.Unlock()
+	return l.wait(ctx, closed, c, place)
 }
 
-// Limiting reports whether there may be a limit. It takes no lock.
-func (l *Limiter) Limiting() bool { return l != nil && l.limiting.Load() }
+// Limiting reports whether there may be a limit on calls with or without a deadline. It takes no lock.
+func (l *Limiter) Limiting(timed bool) bool { return l != nil && l.classOf(timed).limiting.Load() }
 
-// Usage returns the calls in progress as a fraction of the limit, or 0 if there is no limit.
-func (l *Limiter) Usage() float64 {
-	if !l.Limiting() {
+// Usage returns such calls in progress as a fraction of their limit, or 0 if there is no limit.
+func (l *Limiter) Usage(timed bool) float64 {
+	if !l.Limiting(timed) {
 		return 0
 	}
 
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.rule.limit == 0 {
+	c := l.classOf(timed)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.rule.limit == 0 {
 		return 0
 	}
-	return float64(l.rule.limited) / math.Floor(l.rule.limit)
+	return float64(c.rule.limited) / math.Floor(c.rule.limit)
 }
 
 // Join counts a call that another Limiter has admitted. It does not wait.
 func (l *Limiter) Join(other Ticket) Ticket {
-	if l == nil || other.deadline.IsZero() {
+	if l == nil || other.class == nil {
 		return Ticket{}
 	}
 
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.rule.relax(other.call.admitted)
-	return Ticket{l, l.rule.begin(other.call.admitted, other.call.timeout), other.deadline}
+	c := l.classOf(other.call.timeout != noTimeout)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.rule.relax(other.call.admitted)
+	return Ticket{c, c.rule.begin(other.call.admitted, other.call.timeout), other.arrived}
 }
 
-func (l *Limiter) wait(ctx context.Context, place *list.Element) (Ticket, error) {
+func (l *Limiter) wait(ctx context.Context, closed <-chan struct{}, c *class, place *list.Element) (Ticket, error) {
 	w := place.Value.(*waiter)
-	select {
-	case t := <-w.admitted:
-		return t, nil
-	case <-ctx.Done():
-	case <-l.life.Done():
+
+	// A call without a deadline cannot rely on other calls to end its wait.
+	var poll <-chan time.Time
+	if w.timeout == noTimeout {
+		ticker := clock.System().NewTicker(onset)
+		defer ticker.Stop()
+		poll = ticker.C()
 	}
 
-	l.mu.Lock()
-	l.waiting.Remove(place)
-	working := l.successes > w.successes
-	lastLate := l.lastLate
-	l.mu.Unlock()
+	for ctx.Err() == nil && l.life.Err() == nil && !notify.Closed(closed) {
+		select {
+		case t := <-w.admitted:
+			return t, nil
+		case <-poll:
+			c.reconsider(place)
+		case <-ctx.Done():
+		case <-closed:
+		case <-l.life.Done():
+		}
+	}
+
+	c.mu.Lock()
+	c.waiting.Remove(place)
+	working := c.successes > w.successes
+	lastLate := c.lastLate
+	c.mu.Unlock()
 
 	if len(w.admitted) > 0 { // it was admitted meanwhile
 		(<-w.admitted).Discard()
@@ -147,7 +188,10 @@ func (l *Limiter) wait(ctx context.Context, place *list.Element) (Ticket, error)
 		err := &shedError{l.what, ctx.Err()}
 		l.monitor.noteShed(clock.System().Now(), err.Error())
 		return Ticket{}, err
-	case errors.Is(ctx.Err(), context.Canceled) || lastLate == nil:
+	}
+
+	l.monitor.noteUnserved()
+	if errors.Is(ctx.Err(), context.Canceled) || lastLate == nil {
 		return Ticket{}, raftlog.Retry(ctx.Err())
 	}
 
@@ -155,6 +199,21 @@ func (l *Limiter) wait(ctx context.Context, place *list.Element) (Ticket, error)
 	err := fmt.Errorf("the call was not sent, because %s is overloaded or unavailable; an earlier call failed with: %w",
 		l.what, wire.WithoutOutcome(lastLate))
 	return Ticket{}, raftlog.Retry(err)
+}
+
+// reconsider uses any room that the passing of time has made, and admits a waiter regardless once it is overdue.
+func (c *class) reconsider(place *list.Element) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	now := clock.System().Now()
+	c.rule.relax(now)
+	c.admitWaitersLocked(now)
+
+	if w := place.Value.(*waiter); len(w.admitted) == 0 && now.Sub(w.arrived) >= w.maxWait {
+		c.waiting.Remove(place)
+		w.admitted <- Ticket{c, c.rule.beginUnlimited(now, w.timeout), w.arrived}
+	}
 }
 
 // A shedError is the error of a call whose context ended while other calls took all capacity.
@@ -183,51 +242,53 @@ func (t Ticket) Stuck() { t.Done(errStuck) }
 
 // Done ends a call with its result. err may be shown to other callers, so it must not be the host's own error.
 func (t Ticket) Done(err error) {
-	if t.limiter != nil {
+	if t.class != nil {
 		t.DoneAt(clock.System().Now(), err)
 	}
 }
 
 // DoneAt is Done for a caller that has just read the system clock.
 func (t *Ticket) DoneAt(now time.Time, err error) {
-	l := t.limiter
-	if l == nil {
+	c := t.class
+	if c == nil {
 		return
 	}
-	if t.deadline.IsZero() {
-		l.noteUnlimited(t.call.admitted, now, err)
-		return
-	}
-	waited := t.call.timeout - t.deadline.Sub(now)
+	waited := now.Sub(t.arrived)
+	c.limiter.noteResult(now, waited, err)
 
-	l.mu.Lock()
-	defer l.mu.Unlock()
+	c.mu.Lock()
+	defer c.mu.Unlock()
 
-	l.rule.end(t.call)
+	c.rule.end(t.call)
 	switch {
 	case err == nil:
-		l.successes++
-		l.rule.succeeded(t.call, now)
+		c.successes++
+		c.rule.succeeded(t.call, now)
 	case err == errStuck:
-		l.rule.stuck(t.call)
-	case errors.Is(err, context.DeadlineExceeded) && !now.Before(t.deadline): // not a shorter timeout within the call
-		l.lastLate = err
-		l.rule.late(t.call, now, t.call.timeout)
+		c.rule.stuck(t.call)
+	case errors.Is(err, context.DeadlineExceeded) && waited >= t.call.timeout: // not a shorter timeout within the call
+		c.lastLate = err
+		c.rule.late(t.call, now, t.call.timeout)
 	case errors.Is(err, context.Canceled) && waited >= onset: // as when the client of an HTTP handler gives up
-		l.rule.late(t.call, now, waited)
+		c.rule.late(t.call, now, waited)
 	}
 
-	if limiting := l.rule.limit > 0; limiting != l.limiting.Load() { // a store for each call would cost as much as a lock
-		l.limiting.Store(limiting)
+	if limiting := c.rule.limit > 0; limiting != c.limiting.Load() { // a store for each call would cost as much as a lock
+		c.limiting.Store(limiting)
 	}
 
+	c.admitWaitersLocked(now)
+}
+
+// admitWaitersLocked fills the room under the limit.
+func (c *class) admitWaitersLocked(now time.Time) {
 	// The newest calls have the most time left. Concurrent calls have no order that this could break.
-	for l.waiting.Len() > 0 {
-		w := l.waiting.Front().Value.(*waiter)
-		if !l.rule.admits(w.timeout) || !l.rule.hasTime(w.timeout, w.timeout-w.deadline.Sub(now)) {
+	for c.waiting.Len() > 0 {
+		w := c.waiting.Front().Value.(*waiter)
+		if !c.rule.admits(w.timeout) || !c.rule.hasTime(w.timeout, now.Sub(w.arrived)) {
 			return
 		}
-		l.waiting.Remove(l.waiting.Front())
-		w.admitted <- Ticket{l, l.rule.begin(now, w.timeout), w.deadline}
+		c.waiting.Remove(c.waiting.Front())
+		w.admitted <- Ticket{c, c.rule.begin(now, w.timeout), w.arrived}
 	}
 }

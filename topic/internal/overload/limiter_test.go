@@ -29,6 +29,7 @@ type server struct {
 	problems *problem.List
 	calls    sync.WaitGroup
 	cancels  bool // callers have distant deadlines, and cancel after their timeouts
+	untimed  bool // callers have no deadlines, and cancel after their timeouts
 
 	mu       sync.Mutex
 	free     time.Time     // when it has served all calls so far
@@ -82,6 +83,11 @@ func (s *server) call(timeout time.Duration) error {
 	defer cancel()
 	if s.cancels {
 		ctx, cancel = context.WithTimeout(context.Background(), 30*timeout)
+		defer cancel()
+		defer time.AfterFunc(timeout, cancel).Stop()
+	}
+	if s.untimed {
+		ctx, cancel = context.WithCancel(context.Background())
 		defer cancel()
 		defer time.AfterFunc(timeout, cancel).Stop()
 	}

@@ -8,12 +8,16 @@
 // No call fails before its context ends, so a burst or an election that the deadline outlasts fails nothing, and a
 // caller that retries at once adds little load. A shed call has not begun, so it has no effect.
 //
+// A call without a deadline is limited likewise once many callers give up, as the clients of HTTP handlers do. If
+// its own caller outlasts those, it begins regardless, so it is delayed but never refused.
+//
 // Only independent calls of the host pass a Limiter. Calls that have an order, and the library's own writes such as
 // lease renewals, go directly to the queues, which the Limiter keeps short for them.
 //
 //	rule.go       when to limit, and to how many calls; no clock and no lock
 //	limiter.go    the calls that wait
-//	abandoned.go  the overload of calls that no Limiter protects
+//	set.go        limiters that are looked up for each call
+//	abandoned.go  overload in which no call is shed
 //	name.go       what errors call a partition or a store
 //	bytes.go      the limit on bytes in flight, for senders that slow down instead of shedding
 package overload

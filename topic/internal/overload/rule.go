@@ -1,6 +1,9 @@
 package overload
 
-import "time"
+import (
+	"math"
+	"time"
+)
 
 const (
 	// onset is how long calls must keep missing their deadlines before they are limited.
@@ -12,6 +15,14 @@ const (
 	firstCut = 5
 	// futileTimeouts is how many times the callers' patience may pass before a limit that shortens no call is lifted.
 	futileTimeouts = 5
+
+	// noTimeout is the timeout of a call without a deadline. It leaves room for margins.
+	noTimeout time.Duration = math.MaxInt64 / 4
+
+	// Some callers give up on any service. Overload takes at least fewestAbandoned calls, and at least one for
+	// every successesPerAbandoned successful calls.
+	fewestAbandoned       = 10
+	successesPerAbandoned = 4
 )
 
 // A call is what the rule knows of an admitted call.
@@ -29,9 +40,12 @@ type rule struct {
 	active   int           // calls in progress
 	limited  int           // those of them that count against the limit
 
+	abandoned int // the successes that it takes to outweigh the recently canceled calls without a deadline
+
 	fastest time.Duration // of all successful calls, which is the latency without queues
 	latest  time.Duration // of the last successful call
 
+	newestLimited       time.Time // the latest admission of a call that counts against the limit
 	newestSuccess       time.Time // the latest admission of a call that has succeeded
 	firstLate, lastLate time.Time // of the current series of late calls
 	needed              time.Time // when a call last waited or was late
@@ -47,6 +61,15 @@ func (r *rule) applies(timeout time.Duration) bool {
 // admits reports whether a call with a timeout may begin.
 func (r *rule) admits(timeout time.Duration) bool {
 	return !r.applies(timeout) || r.limited < int(r.limit)
+}
+
+// maxWait returns the longest that a call waits for its admission. A call without a deadline then begins
+// regardless, because its caller has proved more patient than those who have given up.
+func (r *rule) maxWait() time.Duration {
+	if r.timeout == noTimeout {
+		return r.patience + r.patience/8
+	}
+	return r.timeout
 }
 
 // hasTime reports whether a call that has waited can still be expected to succeed.
@@ -67,17 +90,22 @@ func (r *rule) hasTime(timeout, waited time.Duration) bool {
 
 // begin counts an admitted call.
 func (r *rule) begin(now time.Time, timeout time.Duration) call {
-	c := call{
-		timeout:  timeout,
-		admitted: now,
-	}
-
-	r.active++
+	c := r.beginUnlimited(now, timeout)
 	if r.applies(timeout) {
 		r.limited++
+		r.newestLimited = now
 		c.load = r.limited
 	}
 	return c
+}
+
+// beginUnlimited counts a call that begins whatever the limit.
+func (r *rule) beginUnlimited(now time.Time, timeout time.Duration) call {
+	r.active++
+	return call{
+		timeout:  timeout,
+		admitted: now,
+	}
 }
 
 // end stops counting a call, whatever its result.
@@ -90,6 +118,7 @@ func (r *rule) end(c call) {
 
 // succeeded accounts for a call that finished in time.
 func (r *rule) succeeded(c call, now time.Time) {
+	r.abandoned = max(r.abandoned-1, 0)
 	r.latest = max(now.Sub(c.admitted), 1)
 	if r.fastest == 0 || r.latest < r.fastest {
 		r.fastest = r.latest
@@ -118,6 +147,15 @@ func (r *rule) late(c call, now time.Time, waited time.Duration) {
 	took := now.Sub(c.admitted)
 	if r.newestSuccess.Sub(c.admitted) > took/2 {
 		return
+	}
+
+	// A deadline says how long a caller will wait. Without one, only many cancellations show that.
+	if c.timeout == noTimeout {
+		const many = fewestAbandoned * successesPerAbandoned
+		r.abandoned = min(r.abandoned+successesPerAbandoned, 2*many)
+		if r.abandoned < many {
+			return
+		}
 	}
 
 	if r.limit == 0 && now.Sub(r.lastLate) > max(waited, onset) {
@@ -163,9 +201,14 @@ func (r *rule) adjust(c call, took, target time.Duration) {
 	r.limit = max(s.adjust(r.limit, target, 1), 1)
 }
 
-// relax lifts a limit that no call has needed for a second longer than a call can wait.
+// relax lifts or raises a limit that no result will correct.
 func (r *rule) relax(now time.Time) {
-	if r.limit > 0 && now.Sub(r.needed) > r.timeout+time.Second {
+	switch {
+	case r.limit == 0:
+	case now.Sub(r.needed) > r.maxWait()+time.Second:
 		r.limit = 0
+	case r.timeout == noTimeout && now.Sub(r.newestLimited) >= max(onset, 2*r.fastest):
+		// The calls that fill the limit have no deadline, so they may never end.
+		r.limit = max(r.limit, float64(r.limited+1))
 	}
 }

@@ -27,6 +27,24 @@ func (p *Producer) newLimiter(what string) *overload.Limiter {
 	return p.env.Overload.NewLimiter(p.lifetime, what)
 }
 
+// firstCalls is the number of blocking calls for which a producer counts as new.
+const firstCalls = 32
+
+// limiterOf returns the limiter of a partition.
+//
+// A producer that serves one request ends before it can learn anything about the load, so the host's new producers
+// share their limiters. One that is older or holds a backlog has its own, because its calls may be slow for its own
+// reasons.
+func (p *Producer) limiterOf(q *queue) *overload.Limiter {
+	if q.limiter == nil || p.admitted.Load() >= firstCalls || !p.ofHost.Load() || p.backlog.taken() > 0 {
+		return q.limiter
+	}
+
+	return p.pool.limiters.Get(q.Address, func() *overload.Limiter {
+		return p.env.Overload.NewLimiter(p.env.Life, overload.Name(q.topic, q.Partition))
+	})
+}
+
 // An admission holds the tickets of a call. The zero value is that of a call that passes no limiter.
 type admission struct {
 	queue               *queue
@@ -36,22 +54,29 @@ type admission struct {
 
 // admitTo waits until a call for q may begin.
 func (p *Producer) admitTo(ctx context.Context, q *queue) (a admission, err error) {
-	if _, timed := ctx.Deadline(); !timed {
+	if ctx.Done() == nil { // its caller cannot give up
 		return a, nil
 	}
 
+	_, timed := ctx.Deadline()
+	partition := p.limiterOf(q)
+
 	// Looking up the leader is too costly for every call of a healthy producer.
-	troubled := p.limiter.Limiting() || q.failedAt.Load() != nil
+	troubled := p.limiter.Limiting(timed) || q.failedAt.Load() != nil
 
 	switch {
 	case troubled && q.leaderless(): // its calls must not take the room of other partitions
-		a.partition, err = q.limiter.Admit(ctx)
-	case p.limiter.Usage() >= q.limiter.Usage():
+		a.partition, err = partition.AdmitUntil(ctx, p.lifetime.Done())
+	case p.limiter.Usage(timed) >= partition.Usage(timed):
 		a.producer, err = p.limiter.Admit(ctx)
-		a.partition = q.limiter.Join(a.producer)
+		a.partition = partition.Join(a.producer)
 	default:
-		a.partition, err = q.limiter.Admit(ctx)
+		a.partition, err = partition.AdmitUntil(ctx, p.lifetime.Done())
 		a.producer = p.limiter.Join(a.partition)
+	}
+
+	if p.admitted.Load() < firstCalls {
+		p.admitted.Add(1)
 	}
 
 	a.queue = q
@@ -88,12 +113,13 @@ func (s *splitCall) runAdmitted(ctx context.Context, p *Producer) ([]record.Posi
 	// A call of several batches for one partition is late because of its size. A call for a partition without a
 	// leader must still reach the other partitions.
 	exempt := func(sh *share) bool { return len(sh.pieces) > 1 || sh.queue.leaderless() }
-	if _, timed := ctx.Deadline(); !timed || slices.ContainsFunc(s.shares, exempt) {
+	if ctx.Done() == nil || slices.ContainsFunc(s.shares, exempt) {
 		return s.run(ctx, p)
 	}
 
+	_, timed := ctx.Deadline()
 	fullest := slices.MaxFunc(s.shares, func(a, b *share) int {
-		return cmp.Compare(a.queue.limiter.Usage(), b.queue.limiter.Usage())
+		return cmp.Compare(p.limiterOf(a.queue).Usage(timed), p.limiterOf(b.queue).Usage(timed))
 	})
 	a, err := p.admitTo(ctx, fullest.queue)
 	if err != nil {
@@ -103,7 +129,7 @@ func (s *splitCall) runAdmitted(ctx context.Context, p *Producer) ([]record.Posi
 	// Each partition's limiter gets the result of its own records.
 	for _, sh := range s.shares {
 		if sh != fullest {
-			sh.ticket = sh.queue.limiter.Join(a.partition)
+			sh.ticket = p.limiterOf(sh.queue).Join(a.partition)
 		}
 	}
 	fullest.ticket = a.partition

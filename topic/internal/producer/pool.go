@@ -108,6 +108,7 @@ type Pool struct {
 	draining atomic.Bool
 	losses   labeled.Set[losses] // by topic
 	finish   finish
+	limiters overload.Set[wire.Address] // see Producer.limiterOf
 
 	mu struct {
 		sync.RWMutex
