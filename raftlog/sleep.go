@@ -151,6 +151,8 @@ func (g *groupLoop) sleepsThrough(m *pb.Message) bool {
 	switch {
 	case n == nil:
 		return false
+	case len(m.GetContext()) > 0 && m.GetType() == pb.MsgHeartbeatResp: // a follower's read may wait for it
+		return false
 	case g.leading: // a response to the last heartbeat
 		return m.GetType() == pb.MsgHeartbeatResp && Term(m.GetTerm()) == g.core.hard.Term &&
 			slices.ContainsFunc(n.partners, func(p partner) bool { return p.replica == from && p.connected() })

@@ -291,3 +291,20 @@ func TestManyWorkersChangePartitionsRarelyButNeglectNone(t *testing.T) {
 		require.InDelta(t, 16*workers, lead, 2*workers)
 	})
 }
+
+// A store that is only read goes to sleep now and then, even while its leader confirms a read.
+func TestReadsOnAFollowerNeverWaitForAHeartbeat(t *testing.T) {
+	inRegion(t, nearby, func(t *testing.T, r *region) {
+		r.storeClients(1, 1)
+		follower := r.Node((r.Leader("_stele.kv.app", 0) + 1) % 3)
+		store := must(kv.Open(r.ctx, follower, "app", kv.Config{}))
+		must(store.Get(r.ctx, "key"))
+
+		for range 1000 {
+			began := time.Now()
+			must(store.Get(r.ctx, "key"))
+			require.Less(t, time.Since(began), 10*time.Millisecond, "it takes two round trips")
+			time.Sleep(130 * time.Microsecond) // so that the ticks meet each phase of a read
+		}
+	})
+}
