@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/topic/internal/overload"
 )
 
@@ -48,9 +49,6 @@ type window struct {
 	serving bool     // serve is running
 	ticking bool     // tick is scheduled
 	probe   int      // bytes that may be sent beyond the limit; negative after a large batch
-
-	lastQueue *queue // that has entered
-	inARow    int    // how often it has, up to windowBatches
 
 	reported time.Time // when heldBySilence last returned the held queues
 }
@@ -106,6 +104,14 @@ func (w *window) enter(q *queue, least, most int, hasTurn bool) *flight {
 		return nil
 	}
 
+	// A store's producer has one busy partition, whose few batches wait behind the chunks of its snapshots. Unless they
+	// may fill the window and wait longer, the limit falls to its minimum. For an import, that would only delay others.
+	batches := windowBatches
+	if _, _, ofStore := reserved.Split(q.topic); ofStore {
+		batches = w.p.cfg.MaxInFlight
+		w.limit.ExtraDelay = overload.QueueDelay
+	}
+
 	f := &flight{
 		window: w,
 		passed: passes,
@@ -119,7 +125,7 @@ func (w *window) enter(q *queue, least, most int, hasTurn bool) *flight {
 		w.probe -= f.bytes
 	default:
 		// With many waiting queues the batches are smaller, so that each queue gets a turn in every round trip.
-		share := max(w.limit.Bytes/max(len(w.held)+1, w.batchesLocked(q)), minShare)
+		share := max(w.limit.Bytes/max(len(w.held)+1, batches), minShare)
 		f.bytes = max(least, min(most, share))
 	}
 
@@ -131,24 +137,6 @@ func (w *window) enter(q *queue, least, most int, hasTurn bool) *flight {
 	f.load = w.bytes + w.passing
 	f.place = w.flights.PushBack(f)
 	return f
-}
-
-// batchesLocked counts a batch of q, and returns the number of batches that should fill the window.
-func (w *window) batchesLocked(q *queue) int {
-	if q != w.lastQueue {
-		w.lastQueue = q
-		w.inARow = 0
-		w.limit.ExtraDelay = 0
-	}
-	if w.inARow < windowBatches {
-		w.inARow++
-		return windowBatches
-	}
-
-	// A partition that has the window to itself must be able to fill it. And its few batches wait behind whole
-	// batches of other writers, such as a store's snapshot. Unless it allows for that, the limit falls to its minimum.
-	w.limit.ExtraDelay = overload.QueueDelay
-	return min(windowBatches, w.p.cfg.MaxInFlight)
 }
 
 func (w *window) hasRoomLocked() bool { return w.bytes < w.limit.Bytes || w.probe > 0 }
