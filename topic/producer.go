@@ -104,8 +104,8 @@ type Producer producer.Producer
 // ctx ends, the error matches ctx.Err(). Its outcome is Retry if the records had not been sent,
 // and otherwise Unknown: they may still be appended.
 //
-// While calls keep missing their deadlines, only as many are sent as can finish in time. A call that
-// other calls keep waiting until ctx ends fails with ErrOverloaded and the outcome Retry.
+// While calls keep missing their deadlines or being canceled, only as many are sent as can finish in time.
+// A call that other calls keep waiting until ctx ends fails with ErrOverloaded and the outcome Retry.
 func (p *Producer) Produce(ctx context.Context, topic string, records ...Record) ([]Position, error) {
 	return (*producer.Producer)(p).Produce(ctx, topic, records...)
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
@@ -124,11 +125,12 @@ func (p *pool) Transact(ctx context.Context, f func(context.Context, *Tx) error)
 
 	tx := p.base.Begin()
 	committed := false
+	var inF time.Duration
 	stuck := false // f itself has used up the call's time, which says nothing about the load
 	defer func() { // f may panic
 		switch {
 		case committed:
-			ticket.Done(nil)
+			ticket.SucceededAfter(inF)
 		case stuck:
 			ticket.Stuck()
 		case ctx.Err() != nil && !tx.metFullBacklog.Load():
@@ -142,9 +144,10 @@ func (p *pool) Transact(ctx context.Context, f func(context.Context, *Tx) error)
 	err = p.run(ctx, tx, func(ctx context.Context, tx *Tx) error {
 		called := clock.System().Now()
 		err := f(ctx, tx)
+		inF = clock.System().Now().Sub(called)
 
 		// Under overload, time also runs out in f, but most of it has gone into the wait for a slot.
-		stuck = ctx.Err() != nil && clock.System().Now().Sub(called) > called.Sub(admitted)
+		stuck = ctx.Err() != nil && inF > called.Sub(admitted)
 		return err
 	})
 	committed = err == nil

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/pipenet"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 )
 
@@ -190,5 +191,37 @@ func TestCallsThatAreAbandonedInAnOutageAreNoOverload(t *testing.T) {
 		}
 		require.Zero(l, l.takeCounts()[success])
 		require.Empty(l, l.overloadDetail())
+	})
+}
+
+func TestSlowTransactionsRecoverPromptlyFromAnOutage(t *testing.T) {
+	longtest.SkipSlow(t)
+	virtual.Test(t, func(t *testing.T) {
+		l := &load{cluster: start(t, client, 1, smallestMemory)}
+		defer l.calls.Wait()
+
+		pool := l.Current().Internals().Transactions.Internals().NewPool()
+		write := func(ctx context.Context, id int) error {
+			return pool.Transact(ctx, func(ctx context.Context, tx *stele.Tx) error {
+				if id > 2 { // the first calls show how fast a commit can be
+					time.Sleep(800 * time.Millisecond)
+				}
+				return tx.Produce(ctx, orders, recordOf(id))
+			})
+		}
+		l.writer = withoutDeadline(func(*cluster) writer { return writer{write: write} })(l.cluster)
+		l.offer(20, 2)
+
+		// The link delivers nothing until the outage ends.
+		for left := 8 * time.Second; left > 0; left -= time.Second {
+			l.network.SetLink(client, pipenet.Link{Delay: left})
+			l.offer(20, 1)
+		}
+		l.limitLink(0)
+		require.Positive(t, l.offer(20, 5)[rejected], "the outage has started no limit")
+
+		counts := l.offer(20, 5)
+		require.Positive(t, counts[success])
+		require.Zero(t, counts[shed]+counts[rejected]+counts[unknown])
 	})
 }

@@ -234,6 +234,12 @@ var errDiscarded = errors.New("overload: the call is no sample")
 // Discard ends a call whose duration says nothing about the load.
 func (t Ticket) Discard() { t.Done(errDiscarded) }
 
+// SucceededAfter is Done(nil) for a call that has spent some of its time in the host's own code.
+func (t Ticket) SucceededAfter(own time.Duration) {
+	t.call.ownTime = own
+	t.Done(nil)
+}
+
 // errStuck is the result of a call that Stuck ends.
 var errStuck = errors.New("overload: the call was stuck in the host's code")
 

@@ -29,7 +29,8 @@ const (
 type call struct {
 	timeout  time.Duration // the time that it had on arrival
 	admitted time.Time
-	load     int // the limited calls in progress at its admission, itself included; 0 if it is not limited
+	ownTime  time.Duration // spent in the host's code, which no limit shortens
+	load     int           // the limited calls in progress at its admission, itself included; 0 if it is not limited
 }
 
 // A rule decides how many calls may be in progress. The zero value limits nothing.
@@ -120,8 +121,9 @@ func (r *rule) end(c call) {
 func (r *rule) succeeded(c call, now time.Time) {
 	r.abandoned = max(r.abandoned-1, 0)
 	r.latest = max(now.Sub(c.admitted), 1)
-	if r.fastest == 0 || r.latest < r.fastest {
-		r.fastest = r.latest
+	took := max(r.latest-c.ownTime, 1)
+	if r.fastest == 0 || took < r.fastest {
+		r.fastest = took
 	}
 	if c.admitted.After(r.newestSuccess) {
 		r.newestSuccess = c.admitted
@@ -131,10 +133,10 @@ func (r *rule) succeeded(c call, now time.Time) {
 	}
 
 	target := r.target(c)
-	r.adjust(c, r.latest, target)
+	r.adjust(c, took, target)
 
 	// If calls stay slow although the limit keeps falling, they are not slow because of this load.
-	if r.latest <= target {
+	if took <= target {
 		r.justified = now
 	} else if now.Sub(r.justified) > futileTimeouts*r.patience {
 		r.limit = 0
@@ -187,9 +189,9 @@ func (r *rule) stuck(c call) {
 	}
 }
 
-// target returns how long a limited call should take.
+// target returns how long a limited call should take, without its own time.
 func (r *rule) target(c call) time.Duration {
-	return r.fastest + time.Duration(queueShare*float64(max(min(c.timeout, r.patience)-r.fastest, 0)))
+	return r.fastest + time.Duration(queueShare*float64(max(min(c.timeout, r.patience)-c.ownTime-r.fastest, 0)))
 }
 
 func (r *rule) adjust(c call, took, target time.Duration) {
