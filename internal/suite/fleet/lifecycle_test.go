@@ -208,6 +208,9 @@ func TestARestartCancelsOnlyTheNodesOwnDeparture(t *testing.T) {
 		m := f.all()[3]
 		id := f.member(m).Node
 		interrupt := func() error {
+			// Without a load balancer to warn, a node that has become empty would leave within the second.
+			require.HTTPSuccess(f, m.node().ReadyHandler().ServeHTTP, "GET", "/ready", nil)
+
 			err := f.stop(time.Second, m)[0]
 			require.Equal(f, stele.Drains, f.member(m).Liveness.Departure)
 			return err
