@@ -206,6 +206,8 @@ func (c *cluster) terms() map[string]uint64 {
 // liveHeap estimates the bytes that the process uses, without the contents of the simulated disks.
 func liveHeap() (bytes int64) {
 	runtime.GC()
+	runtime.GC() // a sync.Pool, and the closed producer that contains it, survive one collection
+
 	n, _ := runtime.MemProfile(nil, false)
 	records := make([]runtime.MemProfileRecord, 2*n)
 	n, _ = runtime.MemProfile(records, false)

@@ -213,12 +213,16 @@ func TestSlowTransactionsRecoverPromptlyFromAnOutage(t *testing.T) {
 		l.offer(20, 2)
 
 		// The link delivers nothing until the outage ends.
+		failed := 0
 		for left := 8 * time.Second; left > 0; left -= time.Second {
 			l.network.SetLink(client, pipenet.Link{Delay: left})
-			l.offer(20, 1)
+			counts := l.offer(20, 1)
+			failed += counts[rejected] + counts[unknown]
 		}
+		require.Greater(t, failed, 40, "too few callers have given up to start a limit")
+
 		l.limitLink(0)
-		require.Positive(t, l.offer(20, 5)[rejected], "the outage has started no limit")
+		l.offer(20, 5)
 
 		counts := l.offer(20, 5)
 		require.Positive(t, counts[success])

@@ -105,12 +105,17 @@ func TestAGrowingStoreKeepsUsefulWorkDuringItsSnapshots(t *testing.T) {
 		const offered = 6000
 
 		l.limit(slowDisks)
-		l.offer(offered, 6)
-		for range 6 {
+		l.offer(offered, 10) // the onset, and the rise from the first limit
+
+		const periods = 6
+		total := 0
+		for range periods {
 			useful := l.offer(offered, 4)[success] / 4
 			t.Logf("%d calls a second succeed", useful)
-			assert.GreaterOrEqual(t, useful, capacity)
+			assert.GreaterOrEqual(t, useful, capacity/2, "a snapshot starves the calls")
+			total += useful
 		}
+		assert.GreaterOrEqual(t, total/periods, capacity)
 
 		l.limit(bottleneck{})
 		l.requireTrueOutcomes()

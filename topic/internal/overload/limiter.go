@@ -35,11 +35,11 @@ type class struct {
 	limiter  *Limiter
 	limiting atomic.Bool // whether rule had a limit when a call last ended, which is when limits begin
 
-	mu        sync.Mutex
-	rule      rule
-	waiting   list.List // of *waiter, the newest first; each is a blocked caller
-	successes uint64
-	lastLate  error // of the last call that missed its deadline
+	mu          sync.Mutex
+	rule        rule
+	waiting     list.List // of *waiter, the newest first; each is a blocked caller
+	lastSuccess time.Time
+	lastLate    error // of the last call that missed its deadline
 }
 
 // NewLimiter returns a Limiter for the writes to what, as in "partition orders/3". Once life has ended, it admits
@@ -64,11 +64,10 @@ func (l *Limiter) classOf(timed bool) *class {
 }
 
 type waiter struct {
-	arrived   time.Time
-	timeout   time.Duration
-	maxWait   time.Duration // of its rule, on arrival
-	successes uint64        // of its class, on arrival
-	admitted  chan Ticket   // receives once
+	arrived  time.Time
+	timeout  time.Duration
+	maxWait  time.Duration // of its rule, on arrival
+	admitted chan Ticket   // receives once
 }
 
 // A Ticket stands for an admitted call. The methods of the zero Ticket do nothing.
@@ -107,11 +106,10 @@ func (l *Limiter) AdmitUntil(ctx context.Context, closed <-chan struct{}) (Ticke
 
 	c.rule.needed = now
 	place := c.waiting.PushFront(&waiter{
-		arrived:   now,
-		timeout:   timeout,
-		maxWait:   c.rule.maxWait(),
-		successes: c.successes,
-		admitted:  make(chan Ticket, 1),
+		arrived:  now,
+		timeout:  timeout,
+		maxWait:  c.rule.maxWait(),
+		admitted: make(chan Ticket, 1),
 	})
 	c.mu.Unlock()
 	return l.wait(ctx, closed, c, place)
@@ -171,9 +169,13 @@ func (l *Limiter) wait(ctx context.Context, closed <-chan struct{}, c *class, pl
 		}
 	}
 
+	// One sync of a busy disk can outlast a wait, so a success shortly before it counts too. An outage starts a limit
+	// only after more time than that.
+	recently := w.arrived.Add(-clock.System().Now().Sub(w.arrived))
+
 	c.mu.Lock()
 	c.waiting.Remove(place)
-	working := c.successes > w.successes
+	working := c.lastSuccess.After(recently)
 	lastLate := c.lastLate
 	c.mu.Unlock()
 
@@ -268,7 +270,7 @@ func (t *Ticket) DoneAt(now time.Time, err error) {
 	c.rule.end(t.call)
 	switch {
 	case err == nil:
-		c.successes++
+		c.lastSuccess = now
 		c.rule.succeeded(t.call, now)
 	case err == errStuck:
 		c.rule.stuck(t.call)
