@@ -4,17 +4,18 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/stelelog/stele/internal/storeerr"
 	"github.com/stelelog/stele/raftlog"
 )
 
 // The outcome of these errors is Refused.
 var (
 	// ErrNotFound means that a key does not exist.
-	ErrNotFound = raftlog.Refused(errors.New("kv: key not found"))
+	ErrNotFound = storeerr.KeyNotFound
 	// ErrExists means that a key exists, although the write required it to be absent.
 	ErrExists = raftlog.Refused(errors.New("kv: key exists"))
 	// ErrConflict matches every *ConflictError.
-	ErrConflict = raftlog.Refused(errors.New("kv: key has another revision"))
+	ErrConflict = storeerr.KeyConflict
 	// ErrCompacted means that changes that a watcher needs have left the history. List the
 	// keys again and watch from there, as Store.Follow does.
 	ErrCompacted = raftlog.Refused(errors.New("kv: the history no longer has the revision"))

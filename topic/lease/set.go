@@ -29,6 +29,7 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/internal/since"
+	"github.com/stelelog/stele/internal/storeerr"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/store/leasestate"
@@ -40,7 +41,7 @@ var (
 	// ErrHeld means that the lease has another holder.
 	ErrHeld = raftlog.Refused(errors.New("lease: held by another"))
 	// ErrNotHeld means that the lease has no holder, or not the one that the call names.
-	ErrNotHeld = raftlog.Refused(errors.New("lease: not held"))
+	ErrNotHeld = storeerr.LeaseNotHeld
 	// ErrTooMany means that 100,000 leases of the set are held.
 	ErrTooMany = raftlog.Refused(errors.New("lease: the set has too many leases"))
 	// ErrLost is the cause of a lease's context if it could not be renewed in time, or was broken.

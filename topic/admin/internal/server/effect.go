@@ -2,7 +2,6 @@ package server
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -180,5 +179,5 @@ func (r refusal) Unwrap() []error { return []error{r.requestError, r.reason} }
 
 // refused returns a refusal for a reason of the library, such as stele.ErrNotAttached.
 func refused(reason error) error {
-	return refusal{&requestError{cmp.Or(classOf(reason).status, http.StatusBadRequest), stele.OutcomeRefused, reason.Error()}, reason}
+	return refusal{&requestError{StatusOf(reason), stele.OutcomeRefused, reason.Error()}, reason}
 }

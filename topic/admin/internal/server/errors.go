@@ -1,7 +1,6 @@
 package server
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -46,7 +45,6 @@ func outcomeOf(err error) stele.Outcome {
 // An errorClass gives some errors their code. Codes never change. The first match counts.
 type errorClass struct {
 	code    string
-	status  int // 0 if it follows from the outcome
 	matches func(error) bool
 }
 
@@ -69,44 +67,47 @@ func withOutcome(o stele.Outcome) func(error) bool {
 	return func(err error) bool { return outcomeOf(err) == o }
 }
 
+// codeRefused is the code of a refusal that has no code of its own.
+const codeRefused = "refused"
+
 var errorClasses = []errorClass{
-	{"unauthenticated", 401, withStatus(401)},
-	{"forbidden", 403, withStatus(403)},
-	{"topic_not_found", 404, is(stele.ErrTopicNotFound)},
-	{"member_not_found", 404, as[*stele.NoMemberError]},
-	{"not_quarantined", 404, is(stele.ErrNotQuarantined)},
-	{"topic_exists", 409, is(stele.ErrTopicExists)},
-	{"decommission_blocked", 409, as[*stele.BlockedError]},
-	{"promotion_blocked", 409, as[*stele.NoVoteError]},
-	{"reclaim_blocked", 409, func(err error) bool { return as[*stele.ReclaimError](err) || withStatus(409)(err) }},
-	{"restore_incomplete", 409, as[*stele.RestoreError]},
-	{"topic_soft_deleted", 409, as[*stele.TopicRetiredError]},
-	{"offset_conflict", 409, as[*stele.ConflictError]},
-	{"revision_conflict", 409, is(kv.ErrConflict)},
-	{"group_not_found", 404, is(stele.ErrGroupNotFound)},
-	{"queue_not_found", 404, is(stele.ErrQueueNotFound)},
-	{"not_attached", 404, is(stele.ErrNotAttached)},
-	{"entry_not_found", 404, is(kv.ErrNotFound, lease.ErrNotHeld, errNoEntry, errNoJob)},
-	{"group_active", 409, is(stele.ErrGroupActive)},
-	{"queue_exists", 409, is(stele.ErrQueueExists)},
-	{"stale_receipt", 409, is(stele.ErrStaleReceipt)},
-	{"attach_conflict", 409, is(stele.ErrAttachConflict, stele.ErrAttachCycle)},
-	{"partition_not_found", 0, as[*stele.NoPartitionError]},
-	{"partition_lost", 0, func(err error) bool { return errors.Is(err, stele.ErrPartitionLost) || withStatus(410)(err) }},
-	{"offset_out_of_range", 0, as[*stele.OutOfRangeError]},
-	{"too_large", 0, func(err error) bool { return as[*stele.TooLargeError](err) || withStatus(413)(err) }},
-	{"record_invalid", 0, as[*stele.ValidationError]},
-	{"archive_off", 0, is(archive.ErrOff)},
-	{"archive_invalid", 0, is(backup.ErrCorrupt, backup.ErrChain)},
-	{"cluster_version", 0, as[*stele.ClusterVersionError]},
-	{"disk_full", 0, as[*stele.DiskFullError]},
-	{"upload_not_found", 0, is(errNoUpload)},
-	{"stopping", 0, is(errStopping)},
-	{"timeout", 0, is(context.DeadlineExceeded)},
-	{"invalid_request", 0, func(err error) bool { return as[*stele.InvalidError](err) || withStatus(400)(err) }},
-	{"refused", 0, withOutcome(stele.OutcomeRefused)},
-	{"unavailable", 0, withOutcome(stele.OutcomeRetry)},
-	{"unknown", 0, withOutcome(stele.OutcomeUnknown)},
+	{"unauthenticated", withStatus(401)},
+	{"forbidden", withStatus(403)},
+	{"topic_not_found", is(stele.ErrTopicNotFound)},
+	{"member_not_found", as[*stele.NoMemberError]},
+	{"not_quarantined", is(stele.ErrNotQuarantined)},
+	{"topic_exists", is(stele.ErrTopicExists)},
+	{"decommission_blocked", as[*stele.BlockedError]},
+	{"promotion_blocked", as[*stele.NoVoteError]},
+	{"reclaim_blocked", func(err error) bool { return as[*stele.ReclaimError](err) || withStatus(409)(err) }},
+	{"restore_incomplete", as[*stele.RestoreError]},
+	{"topic_soft_deleted", as[*stele.TopicRetiredError]},
+	{"offset_conflict", as[*stele.ConflictError]},
+	{"revision_conflict", is(kv.ErrConflict)},
+	{"group_not_found", is(stele.ErrGroupNotFound)},
+	{"queue_not_found", is(stele.ErrQueueNotFound)},
+	{"not_attached", is(stele.ErrNotAttached)},
+	{"entry_not_found", is(kv.ErrNotFound, lease.ErrNotHeld, errNoEntry, errNoJob)},
+	{"group_active", is(stele.ErrGroupActive)},
+	{"queue_exists", is(stele.ErrQueueExists)},
+	{"stale_receipt", is(stele.ErrStaleReceipt)},
+	{"attach_conflict", is(stele.ErrAttachConflict, stele.ErrAttachCycle)},
+	{"partition_not_found", as[*stele.NoPartitionError]},
+	{"partition_lost", func(err error) bool { return errors.Is(err, stele.ErrPartitionLost) || withStatus(410)(err) }},
+	{"offset_out_of_range", as[*stele.OutOfRangeError]},
+	{"too_large", func(err error) bool { return as[*stele.TooLargeError](err) || withStatus(413)(err) }},
+	{"record_invalid", as[*stele.ValidationError]},
+	{"archive_off", is(archive.ErrOff)},
+	{"archive_invalid", is(backup.ErrCorrupt, backup.ErrChain)},
+	{"cluster_version", as[*stele.ClusterVersionError]},
+	{"disk_full", as[*stele.DiskFullError]},
+	{"upload_not_found", is(errNoUpload)},
+	{"stopping", is(errStopping)},
+	{"timeout", is(context.DeadlineExceeded)},
+	{"invalid_request", func(err error) bool { return as[*stele.InvalidError](err) || withStatus(400)(err) }},
+	{codeRefused, withOutcome(stele.OutcomeRefused)},
+	{"unavailable", withOutcome(stele.OutcomeRetry)},
+	{"unknown", withOutcome(stele.OutcomeUnknown)},
 }
 
 func classOf(err error) errorClass {
@@ -123,8 +124,12 @@ func StatusOf(err error) int {
 	if request, ok := errors.AsType[*requestError](err); ok {
 		return request.status
 	}
-	byOutcome := map[stele.Outcome]int{stele.OutcomeRefused: http.StatusBadRequest, stele.OutcomeRetry: http.StatusServiceUnavailable}
-	return cmp.Or(classOf(err).status, byOutcome[outcomeOf(err)], http.StatusInternalServerError)
+
+	// Clients are promised that this code has the status 400, even if the node or a deleted topic is the cause.
+	if classOf(err).code == codeRefused {
+		return http.StatusBadRequest
+	}
+	return stele.HTTPStatus(err)
 }
 
 func writeError(w http.ResponseWriter, err error) { writeJSON(w, StatusOf(err), ErrorOf(err)) }
