@@ -63,7 +63,8 @@ func (n *Node) NewReader(ctx context.Context, tp TopicPartition, start Start) (*
 type (
 	// TopicReader reads all partitions of some topics; see [Node.NewTopicReader].
 	//
-	// Methods: [scan.Reader.AppendTime], [scan.Reader.Close], [scan.Reader.Cursor], [scan.Reader.Records].
+	// Methods: [scan.Reader.AppendTime], [scan.Reader.Close], [scan.Reader.Cursor], [scan.Reader.Records],
+	// [scan.Reader.WaitCaughtUp].
 	TopicReader = scan.Reader
 	// TopicReaderConfig configures a TopicReader.
 	//

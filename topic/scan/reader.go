@@ -5,7 +5,8 @@
 // share partitions between processes, use a consumer group.
 //
 // A Reader runs one goroutine per partition until it or its node is closed. Its
-// buffers do not grow with the number of partitions.
+// buffers do not grow with the number of partitions. Further goroutines make the
+// requests of [Reader.WaitCaughtUp].
 package scan
 
 import (
@@ -66,8 +67,8 @@ type Record struct {
 	Offset    storage.Offset
 }
 
-// A Reader reads whole topics. Only Close may be called concurrently with its
-// other methods.
+// A Reader reads whole topics. Only Close and WaitCaughtUp may be called concurrently
+// with its other methods.
 //
 // A partition's turn lasts up to 1,000 records or about 100 ms, and each partition has a goroutine. A
 // reader or consumer buffers up to a quarter of its share of memory, plus about one read per node. A
@@ -82,11 +83,36 @@ type Reader struct {
 	lifetime context.Context
 	close    context.CancelCauseFunc
 
+	loop *loopProgress
+	ends *endFinder
+
 	topics   []*fetch.Progress
-	streams  map[*fetch.Stream]*fetch.Progress // not finished
-	metadata <-chan struct{}                   // closed when partitions may have been added
-	lost     error                             // reported after all other partitions
-	appended time.Time                         // of the last record yielded
+	streams  map[*fetch.Stream]*streamState // not finished
+	brokenAt *streamState                   // of the record in which the last loop was left; or nil
+	metadata <-chan struct{}                // closed when partitions may have been added
+	lost     error                          // reported after all other partitions
+	appended time.Time                      // of the last record yielded
+}
+
+// A streamState is the loop's place in one partition.
+type streamState struct {
+	topic    *fetch.Progress
+	index    uint32
+	clean    storage.Offset // the highest fetch.Step.Clean so far
+	finished *watermark
+}
+
+func (s *streamState) moveTo(step *fetch.Step) {
+	s.topic.Positions[s.index] = step.At
+	s.clean = max(s.clean, step.Clean)
+}
+
+// finish notes that the loop's body is done with everything before the position.
+func (s *streamState) finish() {
+	// Below clean, the loop may have missed a key whose record compaction replaced with a later one.
+	if at := s.topic.Positions[s.index].Offset; at >= s.clean {
+		s.finished.raise(at)
+	}
 }
 
 // NewReader opens a Reader, which must be closed. ctx bounds only the call.
@@ -105,7 +131,12 @@ func NewReader(ctx context.Context, m *topic.Manager, cfg Config) (*Reader, erro
 		return nil, cfg.Cursor.invalid(fmt.Sprintf("a cursor of one of Topics, not of %.80q", saved[0].Name))
 	}
 
-	r := &Reader{cfg: cfg, source: m.Internals(), streams: map[*fetch.Stream]*fetch.Progress{}}
+	r := &Reader{
+		cfg:     cfg,
+		source:  m.Internals(),
+		loop:    newLoopProgress(),
+		streams: map[*fetch.Stream]*streamState{},
+	}
 	if !cfg.StopAtEnd {
 		_, r.metadata = r.source.Env().Meta.Watch()
 	}
@@ -124,6 +155,7 @@ func NewReader(ctx context.Context, m *topic.Manager, cfg Config) (*Reader, erro
 
 	r.lifetime, r.close = context.WithCancelCause(r.source.Env().Life)
 	r.fetcher = fetch.New(r.lifetime, r.source, turnRecords)
+	r.ends = newEndFinder(r.lifetime, r.source, r.loop, r.topics)
 	r.startAll(ctx, topics)
 	if err := r.interrupted(ctx); err != nil {
 		r.Close()
@@ -188,7 +220,7 @@ func (r *Reader) start(p *fetch.Progress, t *metastore.Topic, index int, bounded
 		SkipRemoved: r.cfg.SkipRemoved,
 		Bounded:     bounded,
 	}
-	r.streams[s] = p
+	r.streams[s] = &streamState{topic: p, index: s.Index, finished: r.loop.watermark(s.Partition())}
 	r.fetcher.Start(r.lifetime, s)
 }
 
@@ -218,6 +250,15 @@ func (r *Reader) startAdded() {
 // topic.ErrTopicDeleted, *topic.OutOfRangeError and topic.ErrClosed.
 func (r *Reader) Records(ctx context.Context) iter.Seq2[Record, error] {
 	return func(yield func(Record, error) bool) {
+		r.loop.begin()
+		defer r.loop.end()
+
+		// A body may leave the loop because it failed. Only a new loop shows that it is done with the record.
+		if r.brokenAt != nil {
+			r.brokenAt.finish()
+			r.brokenAt = nil
+		}
+
 		for {
 			if err := r.interrupted(ctx); err != nil {
 				yield(Record{}, err)
@@ -231,14 +272,19 @@ func (r *Reader) Records(ctx context.Context) iter.Seq2[Record, error] {
 			step, ok := r.fetcher.Next(&record.Record)
 			switch s := step.Stream; {
 			case step.IsRecord:
-				r.streams[s].Positions[s.Index] = step.At
+				state := r.streams[s]
+				state.moveTo(&step)
 				r.appended = time.UnixMilli(step.Stamp)
 				record.Topic = s.Topic.Name
 				record.Partition = s.Index
 				record.Offset = step.At.Offset - 1
+
+				r.brokenAt = state // set first, because the body may panic
 				if !yield(record, nil) {
 					return
 				}
+				r.brokenAt = nil
+				state.finish()
 			case ok:
 				r.advance(step)
 			case len(r.streams) > 0:
@@ -278,7 +324,8 @@ func (r *Reader) advance(c fetch.Step) {
 	case c.Last:
 		delete(r.streams, c.Stream)
 	default:
-		r.streams[c.Stream].Positions[c.Stream.Index] = c.At
+		r.streams[c.Stream].moveTo(&c)
+		r.streams[c.Stream].finish()
 	}
 }
 
@@ -287,10 +334,7 @@ func (r *Reader) interrupted(ctx context.Context) error {
 	case ctx == nil:
 		return topic.ErrNoContext
 	case r.lifetime.Err() != nil:
-		if err := context.Cause(r.lifetime); err != context.Canceled {
-			return err
-		}
-		return raftlog.Retry(topic.ErrClosed)
+		return r.closeCause()
 	case ctx.Err() == nil:
 		return nil
 	case r.cfg.StopAtEnd:
@@ -301,6 +345,14 @@ func (r *Reader) interrupted(ctx context.Context) error {
 	return raftlog.Retry(ctx.Err())
 }
 
+// closeCause returns why the reader's lifetime has ended.
+func (r *Reader) closeCause() error {
+	if err := context.Cause(r.lifetime); err != context.Canceled {
+		return err
+	}
+	return raftlog.Retry(topic.ErrClosed)
+}
+
 // AppendTime returns when the last record yielded was appended, by its leader's clock and
 // to the millisecond. Before the first record it returns the zero time.
 func (r *Reader) AppendTime() time.Time { return r.appended }
@@ -309,5 +361,5 @@ func (r *Reader) AppendTime() time.Time { return r.appended }
 // the loop, after an error and after Close.
 func (r *Reader) Cursor() Cursor { return Cursor(fetch.FormatCursor(r.topics)) }
 
-// Close releases the reader and interrupts Records. It is idempotent.
+// Close releases the reader and interrupts Records and WaitCaughtUp. It is idempotent.
 func (r *Reader) Close() { r.close(nil) }

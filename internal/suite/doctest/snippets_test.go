@@ -24,7 +24,7 @@ import (
 var imports = map[string]string{
 	"context": "context", "errors": "errors", "fmt": "fmt", "http": "net/http", "log": "log", "net": "net", "os": "os",
 	"slices": "slices", "slog": "log/slog", "synctest": "testing/synctest", "testing": "testing", "time": "time",
-	"io": "io", "strconv": "strconv", "strings": "strings", "tls": "crypto/tls", "json": "encoding/json",
+	"io": "io", "strconv": "strconv", "strings": "strings", "tls": "crypto/tls", "json": "encoding/json", "sync": "sync",
 
 	"kv":         module + "/topic/kv",
 	"lease":      module + "/topic/lease",

@@ -238,7 +238,7 @@ func (r *run) read(ctx context.Context, node storage.NodeID, t *ticket) error {
 	r.fresh = false
 	r.at.Offset = min(r.at.Offset, r.end)
 	r.limit = min(2*max(r.limit, minRead), maxRead)
-	r.send(chunk{from: from, to: r.at, batches: got.Batches})
+	r.send(chunk{from: from, to: r.at, batches: got.Batches, clean: got.Clean})
 	return nil
 }
 

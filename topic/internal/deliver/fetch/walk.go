@@ -14,9 +14,10 @@ type chunk struct {
 	from    storage.Offset
 	to      ext.Position // after the chunk, unless last is set
 	batches []byte
-	skipped int64 // offsets before the chunk that retention removed unread
-	last    bool  // the stream has ended; the chunk is empty
-	err     error // why it ended; nil at the end of a bounded stream
+	clean   storage.Offset // see tap.Read.Clean
+	skipped int64          // offsets before the chunk that retention removed unread
+	last    bool           // the stream has ended; the chunk is empty
+	err     error          // why it ended; nil at the end of a bounded stream
 }
 
 // A walker decodes the records of one chunk at a time.

@@ -1,0 +1,166 @@
+package scan
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/request"
+)
+
+// resumeWait is how long WaitCaughtUp waits for a new loop after one has ended. A program may
+// leave its loop regularly, for example to save the cursor.
+const resumeWait = time.Second
+
+var errLoopEnded = raftlog.Retry(errors.New("the loop over Records has ended"))
+
+// WaitCaughtUp returns nil once the body of the loop over Records has finished every record that
+// was acknowledged, on any node, before the call. Reading the state that the loop builds is then
+// linearizable for each partition. The state may also include later records.
+//
+// It covers partitions that were added later, and the records of a transaction whose Wait has
+// returned. It does not cover records before Config.Start or Config.Cursor, those that
+// Config.SkipRemoved skips, or those of AcksLeader, AcksNone and Accept that are not yet committed.
+//
+// Any number of goroutines may call it, and concurrent calls share their requests. Do not call it
+// in the loop's body, which would wait for itself. It needs a majority of the metadata's voters and
+// of each partition's replicas. It waits for those until ctx ends, or for about Config.CallTimeout
+// of the node if ctx has no deadline. It waits for the loop, also for its first start, until ctx ends.
+//
+//	Retry    ctx ended; the cluster is unavailable; no loop has run for a second since the last
+//	         one ended; topic.ErrClosed
+//	Refused  topic.ErrTopicDeleted, even if the topic was created again; *metastore.InvalidError
+//	         with Config.StopAtEnd
+//
+// Once Records has failed permanently, the error matches both that error and topic.ErrClosed.
+func (r *Reader) WaitCaughtUp(ctx context.Context) error {
+	switch {
+	case ctx == nil:
+		return topic.ErrNoContext
+	case r.cfg.StopAtEnd:
+		return &metastore.InvalidError{Field: "TopicReaderConfig.StopAtEnd", Value: "true", Allowed: "false, to call WaitCaughtUp"}
+	}
+
+	targets, err := r.awaitTargets(ctx)
+	if err == nil {
+		err = r.awaitLoop(ctx, targets)
+	}
+	if err != nil {
+		return request.Wrap("wait for the reader to catch up", err)
+	}
+	return nil
+}
+
+// awaitTargets returns the ends of all partitions, as of some time after the call began.
+func (r *Reader) awaitTargets(ctx context.Context) (targets []target, err error) {
+	if r.lifetime.Err() != nil {
+		return nil, r.closedError()
+	}
+	if ctx.Err() != nil {
+		return nil, raftlog.Retry(ctx.Err())
+	}
+
+	env := r.source.Env()
+	retrier := request.Retrier{
+		Clock: env.Clock,
+		Again: func(err error) bool {
+			return request.Transient(err) && !errors.Is(err, errLoopEnded) && r.lifetime.Err() == nil
+		},
+		Patience: env.CallTimeout,
+	}
+	err = retrier.Do(ctx, func() error {
+		round := r.ends.join()
+		defer round.callers.Done()
+
+		for !notify.Closed(round.done) {
+			if err := r.pause(ctx, r.loop.state.Load(), round.done); err != nil {
+				return fmt.Errorf("the ends of the partitions are not known yet: %w", err)
+			}
+		}
+
+		targets = round.targets
+		return request.ReadError(round.err)
+	})
+	if err != nil && r.lifetime.Err() != nil { // the cause says more than the interrupted request
+		return nil, r.closedError()
+	}
+	return targets, err
+}
+
+// awaitLoop waits until the loop has reached the targets, and is running.
+func (r *Reader) awaitLoop(ctx context.Context, targets []target) error {
+	for _, t := range targets {
+		finished := t.probe.finished
+		for !finished.reached(t.end) {
+			raised := finished.watch(t.end)
+			if finished.reached(t.end) {
+				break
+			}
+			if err := r.pause(ctx, r.loop.state.Load(), raised); err != nil {
+				return fmt.Errorf("the loop has not finished %v up to offset %d: %w", t.probe.name, t.end, err)
+			}
+		}
+	}
+
+	// A loop that has ended may have failed and left its state unusable, even if no record is missing.
+	for {
+		state := r.loop.state.Load()
+		if r.lifetime.Err() != nil {
+			return r.closedError()
+		}
+		if state.running {
+			return nil
+		}
+		if err := r.pause(ctx, state, nil); err != nil {
+			return fmt.Errorf("no loop is running: %w", err)
+		}
+	}
+}
+
+// pause waits until event is closed or the loop's state has changed. It returns an error if
+// WaitCaughtUp must give up instead.
+func (r *Reader) pause(ctx context.Context, state *loopState, event <-chan struct{}) error {
+	var abandoned <-chan time.Time
+	if !state.ended.IsZero() {
+		timer := clock.System().NewTimer(resumeWait - clock.System().Now().Sub(state.ended))
+		defer timer.Stop()
+		abandoned = timer.C()
+	}
+
+	var err error
+	select {
+	case <-event:
+	case <-state.replaced:
+	case <-abandoned:
+		err = errLoopEnded
+	case <-ctx.Done():
+		err = raftlog.Retry(ctx.Err())
+	case <-r.lifetime.Done():
+	}
+
+	if r.lifetime.Err() != nil {
+		return r.closedError()
+	}
+	return err
+}
+
+// closedError returns the error of WaitCaughtUp for a reader whose lifetime has ended. It matches
+// ErrClosed, so that a failure of the loop is not mistaken for a fault of the caller's request.
+func (r *Reader) closedError() error {
+	cause := r.closeCause()
+	if errors.Is(cause, topic.ErrClosed) {
+		return cause
+	}
+	return failedError{cause}
+}
+
+// A failedError has the text and the outcome of the error that ended Records.
+type failedError struct{ error }
+
+func (e failedError) Unwrap() []error { return []error{e.error, topic.ErrClosed} }
