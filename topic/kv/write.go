@@ -7,6 +7,8 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"go.uber.org/zap"
+
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/invalid"
@@ -134,7 +136,8 @@ func (o Op) If(revision Revision) Op {
 }
 
 // WithTTL returns a Put whose key expires after ttl, unless it is written again. ttl is at
-// most MaxTTL, and is rounded up to milliseconds. Zero means never.
+// most MaxTTL, and is rounded up to milliseconds. Zero means never. The first TTL under a
+// millisecond, such as WithTTL(60), logs a warning on each node that uses it with a store.
 //
 // The key exists until the store commits its removal, which it does once ttl has passed.
 // Setting the nodes' clocks does not change that.
@@ -173,6 +176,11 @@ func (s *Store) Commit(ctx context.Context, ops ...Op) (Revision, error) {
 		if err := o.check(); err != nil {
 			return 0, err
 		}
+		if o.ttl > 0 && o.ttl < time.Millisecond {
+			s.handle.WarnOnce("a key has a TTL under a millisecond and expires at once: WithTTL takes a time.Duration, such as 60*time.Second",
+				zap.Stringer("ttl", o.ttl))
+		}
+
 		o.op.TTL = (o.ttl + time.Millisecond - 1).Milliseconds()
 		c.Ops[i] = o.op
 		size += len(o.op.Key) + len(o.op.Value)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -41,6 +42,7 @@ type Handle struct {
 	choice    choice
 	storeTime clustertime.Estimate
 	worker    atomic.Pointer[worker] // nil unless the store runs here
+	warned    sync.Map               // has the messages of Reference.WarnOnce as keys
 }
 
 // Topic returns the name of the store's topic.

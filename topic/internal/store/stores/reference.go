@@ -5,6 +5,8 @@ import (
 	"errors"
 	"sync/atomic"
 
+	"go.uber.org/zap"
+
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
@@ -45,6 +47,15 @@ func (r *Reference) Topic() string { return r.handle.Load().Topic() }
 
 // Life is like [Handle.Life].
 func (r *Reference) Life() context.Context { return r.handle.Load().Life() }
+
+// WarnOnce logs a warning about the store, unless this node has already logged message for it.
+// message must be a constant.
+func (r *Reference) WarnOnce(message string, fields ...zap.Field) {
+	h := r.handle.Load()
+	if _, warned := h.warned.LoadOrStore(message, nil); !warned {
+		h.service.env.Logger.Warn(message, append(fields, zap.String("topic", h.Topic()))...)
+	}
+}
 
 // Local reports whether this node has a copy of the store that serves calls.
 func (r *Reference) Local() bool { return r.handle.Load().serving() != nil }
