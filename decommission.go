@@ -1,11 +1,13 @@
 package stele
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/stelelog/stele/internal/node/departure"
 	"github.com/stelelog/stele/internal/since"
@@ -31,9 +33,9 @@ type Departure = metastore.Departure
 const (
 	Stays        Departure = metastore.Stays        // not being decommissioned
 	Drains       Departure = metastore.Drains       // its replicas are moving to other nodes; can be canceled
-	DrainsForced Departure = metastore.DrainsForced // Drains, with DecommissionOptions.Force
+	DrainsForced Departure = metastore.DrainsForced // Drains, with DecommissionOptions.Force or IfDead
 	Leaves       Departure = metastore.Leaves       // being removed from the metadata group; cannot be canceled
-	LeavesForced Departure = metastore.LeavesForced // Leaves, with DecommissionOptions.Force
+	LeavesForced Departure = metastore.LeavesForced // Leaves, with DecommissionOptions.Force or IfDead
 )
 
 // DecommissionOptions configures [Node.Decommission].
@@ -43,6 +45,16 @@ type DecommissionOptions struct {
 	// is lost, except those from [Node.Accept] that the node has not delivered. A decommission
 	// in progress can be forced at any time.
 	Force bool
+	// IfDead removes the node only if it is marked dead, and only if three voters remain. Use it
+	// instead of Force to replace a failed node. Otherwise the call fails with a *BlockedError,
+	// even with WhenPossible. If the third voter is still a learner, the call waits for its
+	// promotion until ctx ends, or for 30 s if ctx has no deadline. Together with Force, IfDead
+	// requires only the mark.
+	//
+	// The conditions are checked when the call starts or takes over the decommission, which is then
+	// a forced one. It continues if the node returns, unless you cancel it. Undelivered records
+	// from [Node.Accept] are lost, as with Force.
+	IfDead bool
 	// WhenPossible starts the decommission even if it is blocked. It proceeds as far as it can
 	// and resumes when the block clears, for example when another node joins.
 	WhenPossible bool
@@ -64,6 +76,7 @@ const (
 	BlockBusy      BlockCode = membership.BlockBusy      // another change is in progress: wait for it
 	BlockReplicas  BlockCode = membership.BlockReplicas  // no other node can take some replicas: add one, or disk space
 	BlockMajority  BlockCode = membership.BlockMajority  // some partitions have no live majority: restart their nodes, or recover
+	BlockAlive     BlockCode = membership.BlockAlive     // DecommissionOptions.IfDead is set, but the node is not marked dead
 )
 
 // BlockedError reports that a decommission was not started because it could not complete. The
@@ -142,7 +155,7 @@ func (n *Node) PlanDecommission(ctx context.Context, name string, opts Decommiss
 		return DecommissionPlan{}, err
 	}
 
-	plan, err := p.planDecommission(m, opts.Force || m.Liveness.Departure.Forced(), true)
+	plan, err := p.planRequest(m, opts)
 	if err != nil || len(plan.Moves) == 0 {
 		return plan, err
 	}
@@ -151,6 +164,56 @@ func (n *Node) PlanDecommission(ctx context.Context, name string, opts Decommiss
 		plan.Blocked = append(plan.Blocked, departure.NoRoom(space))
 	}
 	return plan, nil
+}
+
+// planRequest returns the plan of m's decommission after a call with opts.
+func (p *parts) planRequest(m metastore.Member, opts DecommissionOptions) (DecommissionPlan, error) {
+	plan, err := p.planDecommission(m, opts.Force || opts.IfDead || m.Liveness.Departure.Forced(), true)
+	plan.Blocked = append(p.ifDeadBlocks(m, opts), plan.Blocked...)
+	return plan, err
+}
+
+// ifDeadBlocks returns the conditions of opts.IfDead that do not hold.
+func (p *parts) ifDeadBlocks(m metastore.Member, opts DecommissionOptions) (blocked []Block) {
+	if !opts.IfDead || m.Liveness.Departure.Forced() { // a repeated call only observes
+		return nil
+	}
+
+	if b, ok := departure.StillAlive(m); ok {
+		blocked = append(blocked, b)
+	}
+	if b, ok := departure.TooFewVoters(m, p.meta.Members(), p.meta.GroupStatus().Conf); ok && !opts.Force {
+		blocked = append(blocked, b)
+	}
+	return blocked
+}
+
+// promotionPoll is how often awaitPromotion looks at the voters, whose changes have no signal.
+const promotionPoll = 100 * time.Millisecond
+
+// awaitPromotion waits while opts.IfDead lacks only the vote of a learner, such as that of the
+// node that has just joined to replace the dead one.
+func (n *Node) awaitPromotion(ctx context.Context, node NodeID, opts DecommissionOptions) error {
+	_, err := n.await(ctx, func(p *parts) (<-chan struct{}, error) {
+		m, ok := p.meta.Member(node)
+		blocked := p.ifDeadBlocks(m, opts)
+		if !ok || len(blocked) != 1 || blocked[0].Code != BlockBusy {
+			return nil, nil
+		}
+
+		due := make(chan struct{})
+		n.clock.AfterFunc(promotionPoll, func() { close(due) })
+		return due, blockedBy(m, blocked)
+	})
+	return err
+}
+
+// blockedBy returns a *BlockedError, or nil if there are no blocks.
+func blockedBy(m metastore.Member, blocked []Block) error {
+	if len(blocked) == 0 {
+		return nil
+	}
+	return &BlockedError{m.Name, blocked}
 }
 
 // planDecommission combines the plan for the metadata group with the moves of m's replicas.
@@ -204,18 +267,22 @@ func (n *Node) Decommission(ctx context.Context, name string, opts DecommissionO
 		return nil, err
 	}
 
-	err = departure.Begin(ctx, p.meta, m, departure.Request{
-		Force:        opts.Force,
+	req := departure.Request{
+		Force:        opts.Force || opts.IfDead,
 		WhenPossible: opts.WhenPossible,
 		Check: func(m metastore.Member) error {
-			plan, err := p.planDecommission(m, opts.Force, true)
-			if err == nil && len(plan.Blocked) > 0 {
-				return &BlockedError{m.Name, plan.Blocked}
-			}
-			return err
+			plan, err := p.planRequest(m, opts)
+			return cmp.Or(err, blockedBy(m, plan.Blocked))
 		},
-	})
-	if err != nil {
+	}
+	if opts.IfDead {
+		req.MayForce = func(m metastore.Member) error { return blockedBy(m, p.ifDeadBlocks(m, opts)) }
+		if err := n.awaitPromotion(ctx, m.Node, opts); err != nil {
+			return nil, err
+		}
+	}
+
+	if err := departure.Begin(ctx, p.meta, m, req); err != nil {
 		return nil, err
 	}
 	return &Decommission{node: n, parts: p, member: m}, nil

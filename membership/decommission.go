@@ -75,11 +75,14 @@ const (
 	// replicas on live nodes. Restart those nodes or force a recovery. It is reported through
 	// StewardConfig.Stuck.
 	BlockMajority
+	// BlockAlive means that the member is not marked dead, although the request was to remove it
+	// only in that case. It keeps a decommission from starting, and never blocks a running one.
+	BlockAlive
 )
 
 // String returns a distinct one-word name for each code.
 func (b BlockCode) String() string {
-	return enum.Name(b, "block(%d)", "none", "voters", "last-voter", "dead", "quorum", "busy", "replicas", "majority")
+	return enum.Name(b, "block(%d)", "none", "voters", "last-voter", "dead", "quorum", "busy", "replicas", "majority", "alive")
 }
 
 // Block is a condition that blocks a decommission.

@@ -19,6 +19,9 @@ type Request struct {
 	WhenPossible bool // skips Check
 	// Check returns an error if a new decommission of the member could not complete.
 	Check func(metastore.Member) error
+	// MayForce, if not nil, returns an error if the member's decommission must not be forced. Unlike
+	// Check, it also applies to a running decommission, and with WhenPossible.
+	MayForce func(metastore.Member) error
 }
 
 // Begin checks m's decommission on the local metadata, and proposes it. It may be repeated.
@@ -49,14 +52,25 @@ func propose(ctx context.Context, meta *metastore.Store, m metastore.Member, req
 		to = metastore.DrainsForced
 	}
 
+	checked := false
 	if have == metastore.Stays && !req.WhenPossible {
 		if err := req.Check(m); err != nil {
 			return err
 		}
-		if meta.ClusterVersion() >= since.CheckedDepartures {
-			m.Liveness.Departure = to
-			return meta.ChangeMember(ctx, seen, m)
+		checked = true
+	}
+	if req.MayForce != nil && !have.Forced() {
+		if err := req.MayForce(m); err != nil {
+			return err
 		}
+		checked = true
+	}
+
+	// This change fails if a member has died, returned or begun to leave since the checks.
+	if checked && !m.Liveness.Leaving() && meta.ClusterVersion() >= since.CheckedDepartures {
+		m.Liveness.Departure = to
+		m.Liveness.Automatic = false
+		return meta.ChangeMember(ctx, seen, m)
 	}
 
 	// A repeated call can force a running decommission, but never takes the force back. It takes an

@@ -171,6 +171,9 @@ The request is refused if it is blocked by something that only an operator can f
 error says what to do. With -when-possible, the cluster accepts the request and waits for
 the fix.
 
+To remove a node that has failed, use -if-dead. Unlike -force, it refuses to remove a node
+that is not marked dead, or to leave fewer than three voters, even with -when-possible.
+
 -plan shows what would happen and changes nothing. It exits with status 5 if the
 decommission is blocked, unless you also give -when-possible.
 `
@@ -179,6 +182,7 @@ func runDecommission(ctx context.Context, args []string, con console) error {
 	f := newFlags("decommission", decommissionAbout, con)
 	name := f.String("name", "", "`name` of the node")
 	force := f.Bool("force", false, "proceed even if fewer than three voters remain, and do not wait for a dead node")
+	ifDead := f.Bool("if-dead", false, "remove the node only if it is marked dead and three voters remain")
 	cancel := f.Bool("cancel", false, "cancel the decommission; the node stays, with the replicas that it still has")
 	plan := f.Bool("plan", false, "show what would happen and what blocks it, and change nothing")
 	whenPossible := f.Bool("when-possible", false, "start even if the decommission is blocked, and continue once it is possible")
@@ -189,10 +193,10 @@ func runDecommission(ctx context.Context, args []string, con console) error {
 		switch {
 		case *name == "":
 			return "-name is missing"
-		case *cancel && (*wait || *force || *whenPossible || *plan || f.isTrue("dry-run")):
+		case *cancel && (*wait || *force || *ifDead || *whenPossible || *plan || f.isTrue("dry-run")):
 			return "-cancel goes with no other flag"
 		case *plan && *wait:
-			return "-plan does nothing: it goes with -force and -when-possible alone"
+			return "-plan does nothing: it goes with -force, -if-dead and -when-possible alone"
 		}
 		return ""
 	}, func(c *client.Client) error {
@@ -208,6 +212,9 @@ func runDecommission(ctx context.Context, args []string, con console) error {
 		q := url.Values{}
 		if *force {
 			q.Set("force", "true")
+		}
+		if *ifDead {
+			q.Set("if-dead", "true")
 		}
 		if *plan {
 			return f.planDecommission(ctx, c, path, q, *whenPossible)

@@ -243,6 +243,8 @@ func TestMembersAPI(t *testing.T) {
 		{"POST /members/a/decommission?forced=1", 400, `unknown parameter \"forced\"`},
 		{"GET /members/a/decommission", 200, `"blocked":[{"code":"last-voter","reason":"it is the last voter: add a node"}]`},
 		{"POST /members/a/decommission", 409, `it is the last voter: add a node`},
+		{"GET /members/a/decommission?if-dead=true", 200, `"blocked":[{"code":"alive"`},
+		{"POST /members/a/decommission?if-dead=true&when-possible=true", 409, `it is not marked dead`},
 		{"POST /members/a/promote", 200, `a has a vote`},
 		{"POST /members/z/promote", 404, `no member is called \"z\"`},
 		{"DELETE /strays/1", 400, `it is the member`},
@@ -275,6 +277,9 @@ func TestMembersAPI(t *testing.T) {
 	require.Contains(t, out, "in the way: ")
 	require.Contains(t, errs, "a cannot leave as things are")
 	require.Contains(t, mustRun(t, "", "decommission", "-name", "a", "-plan", "-when-possible", "-http", web), "in the way: ")
+	code, _, errs = runHere(t.Context(), nil, "decommission", "-name", "a", "-if-dead", "-http", web)
+	require.NotZero(t, code)
+	require.Contains(t, errs, "it is not marked dead")
 }
 
 // Forget asks for the replica that it is given, and says what came of it. Only a fake

@@ -34,7 +34,8 @@ func (s *Server) decommissionEffect(ctx context.Context, in decommissionIn) (e a
 
 	e.Note("the undo works until the node is out")
 	e.UndoWith("decommission", "-name", plan.Name, "-cancel")
-	e.Harmless = !in.Force && slices.ContainsFunc(s.node.Members(), func(m stele.Member) bool { // repeating it shows the progress
+	forces := in.Force || in.IfDead
+	e.Harmless = !forces && slices.ContainsFunc(s.node.Members(), func(m stele.Member) bool { // repeating it shows the progress
 		return uint64(m.Node) == plan.ID && m.Liveness.Draining()
 	})
 	return e, nil

@@ -71,7 +71,8 @@ func (s *Server) localMembers() api.ClusterAnswer {
 
 type planIn struct {
 	memberRef
-	Force bool `param:"force" help:"proceed even if fewer than three voters remain, and do not wait for a dead node"`
+	Force  bool `param:"force" help:"proceed even if fewer than three voters remain, and do not wait for a dead node"`
+	IfDead bool `param:"if-dead" help:"remove the node only if it is marked dead and three voters remain"`
 }
 
 type decommissionIn struct {
@@ -81,7 +82,11 @@ type decommissionIn struct {
 
 // decommission begins one, or looks at the one that is under way.
 func (s *Server) decommission(ctx context.Context, in decommissionIn) (a api.DepartureAnswer, err error) {
-	d, err := s.node.Decommission(ctx, in.Name, stele.DecommissionOptions{Force: in.Force, WhenPossible: in.WhenPossible})
+	d, err := s.node.Decommission(ctx, in.Name, stele.DecommissionOptions{
+		Force:        in.Force,
+		IfDead:       in.IfDead,
+		WhenPossible: in.WhenPossible,
+	})
 	if err != nil {
 		return a, err
 	}
@@ -90,7 +95,7 @@ func (s *Server) decommission(ctx context.Context, in decommissionIn) (a api.Dep
 
 // planDecommission says what one would do.
 func (s *Server) planDecommission(ctx context.Context, in planIn) (a api.PlanAnswer, err error) {
-	plan, err := s.node.PlanDecommission(ctx, in.Name, stele.DecommissionOptions{Force: in.Force})
+	plan, err := s.node.PlanDecommission(ctx, in.Name, stele.DecommissionOptions{Force: in.Force, IfDead: in.IfDead})
 	if err != nil {
 		return a, err
 	}
