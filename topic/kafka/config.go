@@ -7,6 +7,7 @@ import (
 	"net"
 	"os"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/stelelog/stele/internal/invalid"
@@ -123,7 +124,7 @@ func defaultAdvertise(listener, node string) string {
 	if err != nil || !isWildcard(host) {
 		return listener
 	}
-	if host, _, err = net.SplitHostPort(node); err != nil { // the node has no port
+	if host, _, err = net.SplitHostPort(node); err != nil || strings.Contains(node, "://") { // not host:port
 		host, _ = os.Hostname() // if that fails, the result is invalid
 	}
 	return net.JoinHostPort(host, port)

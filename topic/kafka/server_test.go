@@ -67,6 +67,7 @@ func TestDefaultAdvertise(t *testing.T) {
 	host, err := os.Hostname()
 	require.NoError(t, err)
 	require.Equal(t, net.JoinHostPort(host, "9092"), defaultAdvertise("[::]:9092", "local"))
+	require.Equal(t, net.JoinHostPort(host, "9092"), defaultAdvertise("[::]:9092", "https://a.shop"))
 }
 
 func TestConnectionLimits(t *testing.T) {
