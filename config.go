@@ -139,7 +139,8 @@ type Config struct {
 	Listen string
 	// Listener replaces Listen. Close and Abort close it. If Open fails, the caller
 	// should close it: Open leaves it open and usable after ErrLocked or a field that is
-	// out of range, but may have closed it after other errors.
+	// out of range, but may have closed it after other errors. A listener of package
+	// httptransport needs a Dialer, and Secret, LoadSecrets or TLS.
 	Listener net.Listener
 	// Dialer replaces net.Dialer for outgoing connections. It must return when ctx ends. Addresses
 	// may then have any form, such as "node-a", except wildcards such as ":7942". The network is

@@ -11,6 +11,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/internal/node/membudget"
 	"github.com/stelelog/stele/internal/problem"
@@ -72,7 +73,30 @@ func (c *Config) validate() error {
 	if err := c.validateSecurity(); err != nil {
 		return err
 	}
+	if err := c.validateHTTPListener(); err != nil {
+		return err
+	}
 	return c.validateRanges()
+}
+
+// validateHTTPListener checks the settings that a listener of package httptransport needs.
+func (c *Config) validateHTTPListener() error {
+	if c.Listener == nil || c.Transport != nil {
+		return nil
+	}
+
+	var onHTTP bool
+	optional := hostcall.NewSite(zap.NewNop(), "Listener.Addr") // with Advertise, a listener works without it
+	optional.Run(func() { _, onHTTP = c.Listener.Addr().(netaddr.HTTP) })
+
+	switch {
+	case onHTTP && !c.authenticates():
+		return &ConfigError{"Secret", "unset", "a secret, or TLS, when Listener is from httptransport: " +
+			"otherwise anyone who can reach the HTTP server has the rights of a member"}
+	case onHTTP && c.Dialer == nil:
+		return &ConfigError{"Dialer", "unset", "httptransport.Dialer when Listener is from httptransport"}
+	}
+	return nil
 }
 
 const nameRule = "1 to 179 letters, digits, '.', '_' or '-', and neither \".\" nor \"..\""

@@ -80,10 +80,15 @@ func (c *Config) hasOpenPort() bool {
 	if c.Transport != nil || c.Listener != nil {
 		return false // the host's network may authenticate
 	}
+	return !c.authenticates()
+}
+
+// authenticates reports whether the node asks its peers for a credential.
+func (c *Config) authenticates() bool {
 	if s := c.ServerTLS; s != nil && (s.ClientAuth != tls.NoClientCert || s.GetConfigForClient != nil) {
-		return false // otherwise it only encrypts
+		return true // otherwise it only encrypts
 	}
-	return c.TLS == nil && c.Secret == nil && c.LoadSecrets == nil
+	return c.TLS != nil || c.Secret != nil || c.LoadSecrets != nil
 }
 
 // validateSecurity validates the TLS and Secret settings.

@@ -26,7 +26,8 @@
 // To run over the application's own network, either supply its connections through
 // TCPConfig.Dialer and TCPConfig.Listener, or implement Transport. Admit, Identity.Validate and
 // RemoteErrorOf provide the rules common to all implementations, and package transporttest
-// checks conformance. See examples/httptransport for both approaches.
+// checks conformance. Package httptransport takes the first approach, and examples/httptransport
+// the second.
 //
 // The package has two implementations. Memory runs on a Network within one process and
 // simulates latency, loss, duplication, reordering, one-way partitions and corruption from a

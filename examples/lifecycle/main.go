@@ -8,7 +8,7 @@
 // and marks a node dead after 30.
 //
 // The host supplies the transport: here an in-memory network whose links it can cut.
-// See examples/httptransport for one that runs over the host's HTTP server.
+// See package transport/httptransport for running over the host's HTTP server.
 package main
 
 import (

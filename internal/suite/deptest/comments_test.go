@@ -25,6 +25,7 @@ var (
 var exemptNames = strings.Fields(`
 	AddRaftVoter BeginQuorumEpoch DescribeQuorum EndQuorumEpoch FetchSnapshot InitProducerId RemoveRaftVoter UpdateRaftVoter
 	DevTools FormatNewest GracefulStop JavaScript MaxConnectionAge MurmurHash2 OpenTelemetry StatefulSet ThreeDotsLabs
+	WebSocket WebSockets
 	recurring.NAME valkeyrie.NewStore
 	Machine.Index State.Index State.Log.LastIndex`)
 

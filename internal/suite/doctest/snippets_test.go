@@ -41,6 +41,8 @@ var imports = map[string]string{
 	"statuspage": module + "/topic/statuspage",
 	"stele":      module,
 	"topictest":  module + "/topic/topictest",
+
+	"httptransport": module + "/transport/httptransport",
 }
 
 // variables are in scope in every fragment.

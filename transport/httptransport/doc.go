@@ -1,0 +1,33 @@
+// Package httptransport carries the traffic of Stele's nodes over the host's HTTP server, so that a
+// node needs no port of its own:
+//
+//	link := httptransport.Listen("a.shop:8080")
+//	mux.Handle(httptransport.Path, link)
+//	cfg.Listener = link
+//	cfg.Dialer = httptransport.Dialer(nil)
+//	cfg.Secret = secret
+//
+// All members of a cluster must use it. A client needs only the Dialer and its credential.
+//
+// Anyone who can reach the server can connect, so stele.Open refuses the listener unless the node
+// has a secret or TLS. If you pass it to transport.NewTCP instead, you must see to that yourself.
+//
+// # Stopping
+//
+// An upgraded connection belongs to the node. The server's timeouts do not apply to it, and the
+// server's Shutdown and Close neither end it nor wait for it. But peers cannot open further
+// connections once the server has stopped, and may need them to take over a disposable node's data.
+// So call the node's WaitToStop first, then the server's Shutdown, and then the node's Shutdown.
+//
+// # Protocol
+//
+// A connection begins with the opening handshake of a WebSocket (RFC 6455) over HTTP/1.1, with the
+// subprotocol "stele.v1". It then carries package transport's TCP protocol, without WebSocket frames.
+//
+// An upgrade protocol with a name of its own would pass fewer proxies. For example,
+// httputil.ReverseProxy keeps only WebSockets off its HTTP/2 connections, which cannot be upgraded.
+// Frames would cost a copy of all data. Proxies that tunnel an upgraded connection do not need
+// them, but a gateway that decodes WebSocket messages cannot carry this protocol.
+//
+// The package starts no goroutines that outlast a call.
+package httptransport
