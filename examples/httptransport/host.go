@@ -59,8 +59,9 @@ func (h *host) hello(w http.ResponseWriter, _ *http.Request) {
 	fmt.Fprintf(w, "hello from %s: %v, leads %d of its %d partitions\n", s.Name, s.Readiness, leads, len(s.Partitions))
 }
 
-// close ends the node, and with it the transport, before the server, which
-// would not close connections that were upgraded.
+// close ends the node, and with it the transport, before the server. This
+// transport needs that order, because each call is a request to the server.
+// With package httptransport alone, the server may stop first.
 func (h *host) close(ctx context.Context) error {
 	if h.node == nil {
 		return h.listener.Close()

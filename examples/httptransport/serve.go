@@ -6,15 +6,14 @@ import (
 	"net/http"
 	"path"
 	"strconv"
+	"strings"
 
 	"github.com/stelelog/stele/transport"
+	"github.com/stelelog/stele/transport/httptransport"
 )
 
-// The last element of the path selects the kind of request.
-const (
-	pathCall = "call"
-	pathLink = "link"
-)
+// pathCall is the last element of a call's path.
+const pathCall = "call"
 
 // Of the statuses, two mean that a handler answered. With headerVersion, every
 // other one means that none was called.
@@ -25,6 +24,11 @@ const (
 
 // ServeHTTP is what the host mounts: mux.Handle("/stele/", t).
 func (t *Transport) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if strings.HasSuffix(r.URL.Path, httptransport.Path) {
+		t.listener.ServeHTTP(w, r) // the links check the peer's identity
+		return
+	}
+
 	w.Header().Set(headerVersion, version)
 	if !t.enter() {
 		w.WriteHeader(http.StatusServiceUnavailable)
@@ -40,14 +44,11 @@ func (t *Transport) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
-	switch path.Base(r.URL.Path) {
-	case pathCall:
-		t.serveCall(w, r, from)
-	case pathLink:
-		t.serveLink(w, r)
-	default:
+	if path.Base(r.URL.Path) != pathCall {
 		w.WriteHeader(http.StatusNotFound)
+		return
 	}
+	t.serveCall(w, r, from)
 }
 
 // rejected returns the error for a response to a request that reached no handler.

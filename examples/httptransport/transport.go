@@ -5,21 +5,22 @@
 //
 //	go run ./examples/httptransport
 //
+// It is the sample of a whole transport. If you only want to share your HTTP
+// port, use package transport/httptransport, as examples/eventstream does.
+//
 // # How one maps to the other
 //
 //	Addr         the URL at which the handler is mounted: http://10.0.0.7:8080/stele/
 //	Call         POST /stele/call, who calls, method and timeout in headers, 200
 //	             answers; 403 if the two nodes do not fit; 422 is the handler's
 //	             error; the caller hangs up to cancel
-//	Send         GET /stele/link, upgraded: a connection for each peer and
+//	Send         GET /stele/_stele, upgraded: a connection for each peer and
 //	             class, so that bulk never delays a heartbeat
-//	OpenStream   GET /stele/link, upgraded: a connection for each stream
+//	OpenStream   GET /stele/_stele, upgraded: a connection for each stream
 //
 // Calls are ordinary requests, which the host's middleware, logs and metrics
-// see. Upgraded connections go to a transport.TCP through its Dialer and
-// Listener, and it does the rest: queues, pings, back-off and back-pressure
-// (upgrade.go). A host that need not see the calls can send those through it
-// too, and then needs only upgrade.go.
+// see. Package httptransport upgrades the other connections, and a transport.TCP
+// does the rest: identities, queues, pings, back-off and back-pressure.
 //
 // # What an error of a call says
 //
@@ -57,20 +58,24 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/transport"
+	"github.com/stelelog/stele/transport/httptransport"
 )
 
-// maxAddr is what a handshake can carry of an address, in bytes.
-const maxAddr = 255
+const (
+	maxAddr       = 255 // what a handshake can carry of an address, in bytes
+	handshakeTime = 5 * time.Second
+)
 
 // Config configures New. Addr has no default.
 type Config struct {
 	// Addr is the URL at which peers reach this Transport: where the host
 	// mounted it, with a slash at the end, like http://10.0.0.7:8080/stele/.
 	Addr string
-	// HTTP opens connections. It must speak HTTP/1.1, and belongs to this
+	// HTTP makes the calls. It must speak HTTP/1.1, and belongs to this
 	// Transport: Close closes its idle connections. It is what http.Client
 	// wraps; the client itself would add redirects, cookies and a timeout, and
-	// a call must be made once, and a stream must last. Default: NewHTTP().
+	// a call must be made once. Frames and streams use only its TLSClientConfig.
+	// Default: NewHTTP().
 	HTTP *http.Transport
 	// MaxFrame limits a frame, a request and an answer, in bytes; it must be
 	// equal on all nodes. Default transport.DefaultMaxFrame, which a Node needs.
@@ -96,7 +101,7 @@ func NewHTTP() *http.Transport {
 // Transport is a transport.Transport that is also an http.Handler.
 type Transport struct {
 	cfg      Config
-	listener *upgradeListener
+	listener *httptransport.Listener
 	links    *transport.TCP                     // frames and streams
 	handler  transport.Handler                  // set once, before self
 	self     atomic.Pointer[transport.Identity] // nil before Start
@@ -131,12 +136,12 @@ func New(cfg Config) (*Transport, error) {
 		return nil, fmt.Errorf("httptransport: Config.Addr has %d bytes, want at most %d", n, maxAddr)
 	}
 
-	t := &Transport{cfg: cfg, listener: newUpgradeListener(cfg.Addr)}
+	t := &Transport{cfg: cfg, listener: httptransport.Listen(cfg.Addr)}
 	t.ctx, t.cancel = context.WithCancel(context.Background())
 	var err error
 	t.links, err = transport.NewTCP(transport.TCPConfig{
 		Listener: t.listener,
-		Dialer:   t.dial,
+		Dialer:   httptransport.Dialer(cfg.HTTP.TLSClientConfig),
 		MaxFrame: cfg.MaxFrame,
 		Logger:   zap.New(stele.NewSlogCore(cfg.Log.Handler())),
 	})

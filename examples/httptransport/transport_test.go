@@ -5,6 +5,7 @@ package main
 import (
 	"bytes"
 	"context"
+	"errors"
 	"io"
 	"log"
 	"log/slog"
@@ -144,7 +145,7 @@ func TestForeignAnswers(t *testing.T) {
 		}
 		_, err = asks.OpenStream(t.Context(), server.URL+"/", "m")
 		require.ErrorIs(t, err, transport.ErrUnreachable)
-		require.ErrorAs(t, err, &handshake)
+		require.Equal(t, status < 500, errors.As(err, &handshake), "a node behind a failing proxy may only be down")
 		require.Equal(t, 2, asked)
 		require.NoError(t, asks.Close())
 		server.Close()
@@ -175,9 +176,9 @@ func TestStrangers(t *testing.T) {
 		require.Equal(t, http.StatusForbidden, resp.StatusCode, peer)
 	}
 	for path, want := range map[string]int{
-		"/stele/call": http.StatusBadRequest, // no timeout
-		"/stele/link": http.StatusUpgradeRequired,
-		"/stele/":     http.StatusNotFound,
+		"/stele/call":   http.StatusBadRequest, // no timeout
+		"/stele/_stele": http.StatusUpgradeRequired,
+		"/stele/":       http.StatusNotFound,
 	} {
 		require.Equal(t, want, ask(path, func(http.Header) {}).StatusCode, path)
 	}
