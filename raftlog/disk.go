@@ -2,8 +2,10 @@ package raftlog
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
+	pb "go.etcd.io/raft/v3/raftpb"
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/shortage"
@@ -38,16 +40,23 @@ func (h *Host) backed(full *DiskFullError) int64 { return h.cfg.Store.BackedRese
 // such as those that delete a topic.
 const smallAppend = 512
 
-// hasDiskSpace reports whether a follower may accept size bytes of entries, and counts them if
+// hasDiskSpace reports whether a follower may accept entries of size bytes, and counts them if
 // so.
-func (g *Group) hasDiskSpace(size int64) bool {
+func (g *Group) hasDiskSpace(entries []*pb.Entry, size int64) bool {
 	h := g.host
 	full := h.full.Load()
-	if full == nil || g.id == MetadataGroup || size <= smallAppend {
+	small := size <= smallAppend
+	if full == nil || g.id == MetadataGroup || (small && !slices.ContainsFunc(entries, g.isDispensable)) {
 		return !h.critical(full)
 	}
 
-	if size > h.room(full) {
+	// Small records get half of the space that is kept for the metadata, because a new leader may need
+	// this follower for its first commit. They count twice, as in room.
+	room := h.room(full)
+	if small {
+		room += h.backed(full) / 32
+	}
+	if size > room {
 		return false
 	}
 	h.admitted.Add(size)
@@ -84,7 +93,8 @@ func (h *Host) spaceForAppends() (refuses bool, room int64) {
 // While the disk is full, leaders reject proposals with full, except those that
 // GroupOptions.Essential allows, and transfer leadership to a voter with free space if there is
 // one. Reads and elections continue. Followers accept appends until three eighths of the
-// reserve are left (a quarter for metadata and small entries), and resume when space is freed.
+// reserve are left (five sixteenths for small records, and a quarter for metadata and small
+// essential entries), and resume when space is freed.
 // These fractions refer to [storage.Store.BackedReserve]. With Config.Sleep, the leaders on other
 // nodes learn how much space is left, and reject the proposals that no quorum has space for.
 func (h *Host) SetDiskFull(full *DiskFullError) {

@@ -153,6 +153,10 @@ type resend struct {
 	delay   int   // ticks from then until it may be repeated
 	sent    int   // tick
 	needs   int   // size of a later append for which its node lacked disk space, or 0
+
+	// The first entry of that append, if it alone is more than a small append, and the leader's term then.
+	large     Index
+	largeTerm Term
 }
 
 func (g *groupLoop) resend(r ReplicaID) *resend {
@@ -201,7 +205,11 @@ func (l *loop) repeatsTooSoon(g *Group, s *resend, prev Index) bool {
 func (l *loop) holdsBack(g *Group, to ReplicaID, prev Index) bool {
 	s := g.loop.resend(to)
 	if k := l.limitOf(g, to); k != nil && k.room.Load() < int64(max(s.needs, smallAppend)) {
-		return true
+		// Without its small entries, a new leader would never commit, and so serve no reads.
+		tooLarge := s.large == prev+1 && s.largeTerm == g.loop.core.hard.Term
+		if tooLarge || !l.commitWaits(g) {
+			return true
+		}
 	}
 	return l.repeatsTooSoon(g, s, prev)
 }
@@ -216,19 +224,20 @@ func (l *loop) maySend(g *Group, m *pb.Message) bool {
 	to := ReplicaID(m.GetTo())
 	term := Term(m.GetTerm())
 	prev := Index(m.GetIndex())
-	size := 0
-	for _, e := range m.GetEntries() {
-		size += len(e.GetData())
-	}
+	size := payloadSize(m.GetEntries())
 
 	s := g.loop.resend(to)
 	if l.repeatsTooSoon(g, s, prev) {
 		return false
 	}
-	if k := l.limitOf(g, to); k != nil && !k.take(int64(size)) {
+	if k := l.limitOf(g, to); k != nil && !k.take(int64(size), 0) {
 		entries := l.entriesForFullDisk(g, m.GetEntries())
 		if len(entries) == 0 {
 			s.needs = size
+			if len(m.GetEntries()[0].GetData()) > smallAppend {
+				s.large = prev + 1
+				s.largeTerm = term
+			}
 			return false
 		}
 		m.Entries = entries

@@ -13,8 +13,19 @@ import pb "go.etcd.io/raft/v3/raftpb"
 // essential. It covers what other leaders send until the next ping.
 const roomMargin = 8 << 20
 
+// overdraft is how many bytes of entries beyond its room a full follower gets from sendRest between two pings.
+const overdraft = 64 << 10
+
 // isEssential reports whether a proposal is accepted even on a full disk.
 func (g *Group) isEssential(data []byte) bool { return g.essential != nil && g.essential(data) }
+
+// isDispensable reports whether e is a proposal that is not essential.
+func (g *Group) isDispensable(e *pb.Entry) bool {
+	return e.GetType() == pb.EntryNormal && len(e.GetData()) > 0 && !g.isEssential(e.GetData())
+}
+
+// commitWaits reports whether the leader of g has been unable to commit for an election timeout.
+func (l *loop) commitWaits(g *Group) bool { return g.loop.commitWatch.ticks >= l.h.cfg.ElectionTicks }
 
 // followersLackRoom reports whether a proposal could not commit, and only because of the followers' disks.
 func (l *loop) followersLackRoom(g *Group, data []byte) bool {
@@ -44,20 +55,49 @@ func (l *loop) followersLackRoom(g *Group, data []byte) bool {
 func (l *loop) entriesForFullDisk(g *Group, entries []*pb.Entry) []*pb.Entry {
 	// Small records would use up the space that the follower needs for the metadata, from which it learns
 	// what to delete. It gets them only if the group does not commit without it.
-	commitWaits := g.loop.commitWatch.ticks >= l.h.cfg.ElectionTicks
+	commitWaits := l.commitWaits(g)
 
 	size := 0
 	for i, e := range entries {
-		data := e.GetData()
-		size += len(data)
+		size += len(e.GetData())
 		if size > smallAppend {
 			return entries[:i]
 		}
-
-		proposed := e.GetType() == pb.EntryNormal && len(data) > 0
-		if proposed && !commitWaits && !g.isEssential(data) {
+		if !commitWaits && g.isDispensable(e) {
 			return entries[:i]
 		}
 	}
 	return entries
+}
+
+// sendRest sends, in further small appends, the entries that maySend has cut from m. Raft would resend them only
+// after a probe, so a follower that has missed a thousand records would keep the group waiting for a minute.
+func (l *loop) sendRest(g *Group, node NodeID, m *pb.Message, rest []*pb.Entry) {
+	for len(rest) > 0 && l.commitWaits(g) {
+		next := l.entriesForFullDisk(g, rest)
+		if len(next) == 0 || !l.links.find(node).take(int64(payloadSize(next)), overdraft) {
+			return
+		}
+
+		last := m.Entries[len(m.Entries)-1]
+		m = &pb.Message{
+			Type:    m.Type,
+			From:    m.From,
+			To:      m.To,
+			Term:    m.Term,
+			Index:   new(last.GetIndex()),
+			LogTerm: new(last.GetTerm()),
+			Commit:  m.Commit,
+			Entries: next,
+		}
+		l.send(g, node, m)
+		rest = rest[len(next):]
+	}
+}
+
+func payloadSize(entries []*pb.Entry) (size int) {
+	for _, e := range entries {
+		size += len(e.GetData())
+	}
+	return size
 }

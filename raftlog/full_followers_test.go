@@ -1,12 +1,16 @@
 package raftlog_test
 
 import (
+	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -137,5 +141,65 @@ func TestRestartingTheLeaderDropsAnEntryThatFitsNowhere(t *testing.T) {
 		require.NoError(c.t, c.start(leader))
 		c.mustPropose(2, "essential")
 		require.Equal(c.t, []string{"first", "essential"}, c.settle(2))
+	})
+}
+
+// leaveBehind commits records without a full follower, lets them leave memory, and then stops the leader.
+// It returns the two other nodes, of which only the one with space can win the election.
+func leaveBehind(c *cluster, leader *node, followers []*node, records ...string) (next, full *node) {
+	next = followers[0]
+	full = followers[1]
+	leaveRoom(0, full)
+	virtual.Sleep(election)
+
+	for _, record := range records {
+		c.mustPropose(2, record)
+	}
+	virtual.Sleep(time.Minute)
+	require.Equal(c.t, []string{"first"}, full.ledgers[2].snapshot())
+
+	c.stop(leader)
+	return next, full
+}
+
+func TestAFullFollowerCatchesUpOnSmallRecordsForANewLeader(t *testing.T) {
+	withFollowers(t, func(c *cluster, leader *node, followers []*node) {
+		records := slices.Repeat([]string{strings.Repeat("r", 400)}, 200)
+		_, full := leaveBehind(c, leader, followers, records...)
+		c.within(5*election, "it has caught up", func() bool { return len(full.ledgers[2].snapshot()) == 1+len(records) })
+	})
+}
+
+func TestSmallRecordsLeaveAFullFollowerSpaceForTheMetadata(t *testing.T) {
+	withFollowers(t, func(c *cluster, leader *node, followers []*node) {
+		_, full := leaveBehind(c, leader, followers, "small")
+		leaveRoom(-12<<20, full) // 9/32 of the reserve are left
+		virtual.Sleep(10 * election)
+		require.Equal(c.t, []string{"first"}, full.ledgers[2].snapshot())
+		c.mustPropose(1, "metadata")
+
+		leaveRoom(0, full)
+		c.within(10*election, "it has caught up", func() bool { return len(full.ledgers[2].snapshot()) == 2 })
+	})
+}
+
+func TestALargeRecordIsNotReadAgainForAFullFollower(t *testing.T) {
+	longtest.SkipSlow(t)
+	withFollowers(t, func(c *cluster, leader *node, followers []*node) {
+		next, full := leaveBehind(c, leader, followers, strings.Repeat("r", 3<<20))
+		virtual.Sleep(6 * election)
+
+		var reads atomic.Int64
+		next.disk.SetHook(func(op simfs.Op) error {
+			if op.Kind == simfs.OpRead {
+				reads.Add(1)
+			}
+			return nil
+		})
+		virtual.Sleep(10 * election)
+		require.Zero(c.t, reads.Load())
+
+		full.host.SetDiskFull(nil)
+		c.within(10*election, "it has caught up", func() bool { return len(full.ledgers[2].snapshot()) == 2 })
 	})
 }

@@ -47,7 +47,8 @@ type GroupOptions struct {
 	Recover func(*storage.Log) error
 	// Essential, if not nil, reports whether a proposal is accepted even on a full disk (see
 	// Host.SetDiskFull). Use it for small commands that free space or keep the group available.
-	// It is called concurrently, on the goroutines that call Propose and on the raft loops, and must not block.
+	// It is called concurrently, on the goroutines that call Propose or HandleFrame and on the raft loops, and
+	// must not block.
 	Essential func(data []byte) bool
 	// OnBehind, if not nil, is called when the leader reports that this replica needs entries
 	// that are no longer in the leader's log. The owner should fetch a snapshot from that node

@@ -51,10 +51,10 @@ func (k *link) up() bool { return k != nil && k.session != nil }
 // limited reports whether the node is reachable and accepts only k.room bytes of entries.
 func (k *link) limited() bool { return k != nil && k.remote != 0 && k.low }
 
-// take subtracts size bytes from k.room if it has them, and reports whether it did. The raft
-// loops call it concurrently.
-func (k *link) take(size int64) bool {
-	if k.room.Add(-size) >= 0 {
+// take subtracts size bytes from k.room if it has them, or lacks at most overdraft, and reports whether it
+// did. The raft loops call it concurrently.
+func (k *link) take(size, overdraft int64) bool {
+	if k.room.Add(-size) >= -overdraft {
 		return true
 	}
 	k.room.Add(size)

@@ -424,8 +424,9 @@ func (l *loop) processEffects(g *Group) {
 	for _, m := range e.Send {
 		if node := g.node(ReplicaID(m.GetTo())); node == 0 {
 			l.h.stats.messagesUnsent.Add(1)
-		} else if l.maySend(g, m) {
+		} else if entries := m.GetEntries(); l.maySend(g, m) {
 			l.send(g, node, m)
+			l.sendRest(g, node, m, entries[len(m.GetEntries()):])
 		}
 	}
 

@@ -1,0 +1,63 @@
+//go:build integration
+
+package e2e
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/virtual"
+	"github.com/stelelog/stele/topic/kv"
+)
+
+// A new leader serves reads only after its first commit, for which it needs the full follower.
+func TestAStoreStaysReadableWithAFullFollowerAndADeadLeader(t *testing.T) {
+	for _, puts := range []int{1, 1000} {
+		t.Run(fmt.Sprint(puts, " puts"), func(t *testing.T) {
+			longtest.SkipSlow(t)
+			if puts > 1 {
+				longtest.Skip(t)
+			}
+			feature.Run(t, 3, func(f *feature.Fixture) {
+				store, err := kv.Open(f.Ctx, f.Node(0), "app", kv.Config{})
+				require.NoError(t, err)
+				f.Create("busy", stele.TopicConfig{Partitions: 1})
+				leader := f.Leader(store.Topic(), 0)
+				full := (leader + 1) % 3
+				f.Via = (leader + 2) % 3
+				store, err = kv.Open(f.Ctx, f.Current(), "app", kv.Config{})
+				require.NoError(t, err)
+
+				noise := stele.Record{Value: make([]byte, 64<<10)}
+				_, _ = rand.NewChaCha8([32]byte{}).Read(noise.Value)
+				f.FillDisk(full)
+				for range 40 {
+					f.Write("busy", 0, noise)
+					virtual.Sleep(100 * time.Millisecond)
+				}
+
+				for i := range puts {
+					f.OK(store.Put(f.Ctx, "key", fmt.Append(nil, i+1)))
+				}
+				virtual.Sleep(time.Minute) // the entries leave memory
+				f.Kill(leader)
+
+				began := time.Now()
+				entry, err := store.Get(f.Within(8*time.Second), "key")
+				require.NoError(t, err)
+				require.Equal(t, fmt.Sprint(puts), string(entry.Value))
+				t.Log("the read took", time.Since(began))
+			}, func(cfg *stele.Config) {
+				cfg.DiskReserve = 16 << 20
+				cfg.JournalBytes = 256 << 10
+			})
+		})
+	}
+}
