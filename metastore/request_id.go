@@ -112,21 +112,34 @@ func withoutID(c command) command {
 // that c lost to a concurrent change. bounded is ctx with the timeout of the whole call.
 func (s *Store) proposeWithID(ctx, bounded context.Context, c command) (any, error) {
 	for {
-		var random uint64
-		if err := binary.Read(s.config.Rand, binary.LittleEndian, &random); err != nil {
-			return nil, raftlog.Retry(fmt.Errorf("metastore: random request ID: %w", err))
-		}
-
 		// The index of the last response lets a node succeed although its own replica lags.
 		seen := s.machine.applied().Index
 		s.mu.Lock()
 		seen = max(seen, s.mu.last)
 		s.mu.Unlock()
 
-		value, err := s.send(ctx, bounded, identified{once.NewTicket(random, uint64(seen)), c})
-		lost := errors.Is(err, raftlog.ErrRetry) && (errors.Is(err, errConflict) || errors.Is(err, errExpired))
-		if !lost || bounded.Err() != nil {
+		ticket, err := s.newTicket(seen)
+		if err != nil {
+			return nil, err
+		}
+
+		value, err := s.send(ctx, bounded, identified{ticket, c})
+		if !isOvertaken(err) || bounded.Err() != nil {
 			return value, err
 		}
 	}
+}
+
+// newTicket returns a new request ID for a proposer that has seen an applied index.
+func (s *Store) newTicket(seen raftlog.Index) (once.Ticket, error) {
+	var random uint64
+	if err := binary.Read(s.config.Rand, binary.LittleEndian, &random); err != nil {
+		return once.Ticket{}, raftlog.Retry(fmt.Errorf("metastore: random request ID: %w", err))
+	}
+	return once.NewTicket(random, uint64(seen)), nil
+}
+
+// isOvertaken reports whether an identified command has lost to concurrent changes.
+func isOvertaken(err error) bool {
+	return errors.Is(err, raftlog.ErrRetry) && (errors.Is(err, errConflict) || errors.Is(err, errExpired))
 }

@@ -1,10 +1,13 @@
 package metastore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
 
+	"github.com/stelelog/stele/internal/once"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -52,6 +55,54 @@ func (s *Store) UpdateTopic(ctx context.Context, i raftlog.Incarnation, change f
 			return t, err
 		}
 	}
+}
+
+// SwapTopicConfig is not meant for hosts: it is exported only for the packages of this module.
+// It returns a function that replaces a topic's configuration from with to, or else returns ErrStale. That
+// function first calls check, and returns its error.
+//
+// From cluster version 9, a change of the topic that check has not seen also causes ErrStale. Repeated calls,
+// which must not be concurrent, then make the change at most once.
+func SwapTopicConfig(s *Store, i raftlog.Incarnation, from, to TopicConfig, check func(context.Context) error) func(context.Context) error {
+	update := updateTopic{i, from.settings(), to.replacing(from).settings()}
+	var ticket once.Ticket
+
+	return func(ctx context.Context) error {
+		if ticket.ID == 0 {
+			if err := s.Barrier(ctx); err != nil {
+				return err
+			}
+			seen := s.machine.applied().Index
+			if err := cmp.Or(check(ctx), s.requireConfig(i, from)); err != nil {
+				return err
+			}
+
+			if s.ClusterVersion() < since.RequestIDs {
+				_, err := s.propose(ctx, update)
+				return err
+			}
+
+			var err error
+			if ticket, err = s.newTicket(seen); err != nil {
+				return err
+			}
+		}
+
+		_, err := s.propose(ctx, identified{ticket, update})
+		if isOvertaken(err) {
+			return ErrStale
+		}
+		return err
+	}
+}
+
+// requireConfig returns ErrStale unless a topic has the configuration c in the local metadata.
+func (s *Store) requireConfig(i raftlog.Incarnation, c TopicConfig) error {
+	t, err := s.TopicByIncarnation(i)
+	if err == nil && t.Config != c {
+		return ErrStale
+	}
+	return err
 }
 
 // replacing returns c without the settings of compaction, if it turns that off.

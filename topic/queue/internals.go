@@ -53,7 +53,7 @@ func (q *Queue) config(ctx context.Context) (_ Config, err error) {
 	return Config{}, ErrNotFound
 }
 
-func (q *Queue) swapConfig(from, to Config) func(context.Context) error {
+func (q *Queue) swapConfig(from, to Config, check func(context.Context) error) func(context.Context) error {
 	var ticket once.Ticket
 	return func(ctx context.Context) (err error) {
 		defer q.annotate(&err, "configure")
@@ -63,6 +63,10 @@ func (q *Queue) swapConfig(from, to Config) func(context.Context) error {
 		}
 
 		isUnchanged := func() error {
+			if err := check(ctx); err != nil {
+				return err
+			}
+
 			current, err := q.config(ctx)
 			if err == nil && current != from {
 				return ext.ErrConflict

@@ -9,7 +9,6 @@ import (
 	"github.com/stelelog/stele/internal/settingrecord"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
-	"github.com/stelelog/stele/storage"
 )
 
 // errChanged replaces metastore.ErrStale, because another attempt can succeed.
@@ -46,18 +45,16 @@ func (t *target[C]) finishChange(ctx context.Context, meta *metastore.Store, log
 	return meta.SwapSetting(ctx, settingrecord.Key(t.topic, t.queue), c.during, c.after)
 }
 
-// swapTopic replaces a topic's configuration from with to, or else returns metastore.ErrStale.
-func swapTopic(ctx context.Context, meta *metastore.Store, topic storage.Incarnation, from, to topicConfig) error {
-	var changed error
-	_, err := meta.UpdateTopic(ctx, topic, func(c *topicConfig) {
-		changed = metastore.ErrStale
-		if *c == from {
-			*c = to
-			changed = nil
-		}
-	})
-	if err != nil {
+// checkCurrent returns metastore.ErrStale if another node has finished c, or begun another change. The settings
+// do not show that, because an operator may have restored the old values since.
+func (t *target[C]) checkCurrent(ctx context.Context, meta *metastore.Store, c *change) error {
+	if err := meta.Barrier(ctx); err != nil {
 		return err
 	}
-	return changed
+
+	setting, err := t.record(meta)
+	if err == nil && setting != c.during {
+		return metastore.ErrStale
+	}
+	return err
 }

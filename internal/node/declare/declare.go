@@ -51,8 +51,9 @@ type target[C any] struct {
 	// peek, if not nil, is like read but wakes no partition. It needs a request to another node.
 	peek func(context.Context) (C, error)
 	// swap returns a function that replaces the configuration from with to, or else returns metastore.ErrStale.
-	// That function is called again after an error that may pass.
-	swap func(from, to C) func(context.Context) error
+	// That function is called again after an error that may pass. It writes only if check returns nil, and the
+	// configuration has not been written since.
+	swap func(from, to C, check func(context.Context) error) func(context.Context) error
 	// unfinished is the change that the last attempt began and could not finish, or nil.
 	unfinished *change
 	// hold, if not nil, names the fields that must keep their current value for now, and says why.
@@ -110,8 +111,8 @@ func (d *Declarer) Topic(ctx context.Context, name string, cfg topicConfig) (met
 			}
 			return now.Config, err
 		},
-		swap: func(from, to topicConfig) func(context.Context) error {
-			return func(ctx context.Context) error { return swapTopic(ctx, meta, t.Incarnation, from, to) }
+		swap: func(from, to topicConfig, check func(context.Context) error) func(context.Context) error {
+			return metastore.SwapTopicConfig(meta, t.Incarnation, from, to, check)
 		},
 	})
 
@@ -311,10 +312,11 @@ func (t *target[C]) apply(ctx context.Context, meta *metastore.Store, log *zap.L
 	case len(p.changed) > 0:
 		c := &change{
 			fields: p.changed,
-			write:  t.swap(current, p.config),
 			during: p.during.Encode(t.incarnation),
 			after:  t.recorded,
 		}
+		c.write = t.swap(current, p.config, func(ctx context.Context) error { return t.checkCurrent(ctx, meta, c) })
+
 		if err = meta.SwapSetting(ctx, key, setting, c.during); err == nil {
 			t.unfinished = c
 			err = t.finishChange(ctx, meta, log)

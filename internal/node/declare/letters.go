@@ -49,8 +49,8 @@ func leavesTopic(from, to queue.Config) bool {
 }
 
 // swap implements target.swap.
-func (g *letterGuard) swap(from, to queue.Config) func(context.Context) error {
-	write := queue.Internals().SwapConfig(g.queue, from, to)
+func (g *letterGuard) swap(from, to queue.Config, check func(context.Context) error) func(context.Context) error {
+	write := queue.Internals().SwapConfig(g.queue, from, to, check)
 	return func(ctx context.Context) error {
 		if leavesTopic(from, to) { // a queue's leader of release 0.7.0 or older does not enter the topic itself
 			if err := g.former.Add(ctx, from.DeadLetter); err != nil {
