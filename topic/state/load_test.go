@@ -364,3 +364,66 @@ func TestCleanupRemovesCrashedLoadsAndSparesARunningOne(t *testing.T) {
 		require.Equal(f, []string{"old"}, f.items(0))
 	})
 }
+
+// A slowUpload writes a chunk of padding each minute, and then a list with the item "kept".
+type slowUpload struct{ minutes int }
+
+func (u slowUpload) WriteTo(w io.Writer) (int64, error) {
+	_, _ = io.WriteString(w, `{"Dropped": "secret", "Items":`) // a later write repeats an error
+	for range u.minutes {
+		_, _ = io.WriteString(w, strings.Repeat(" ", 512<<10))
+		time.Sleep(time.Minute)
+	}
+	_, err := io.WriteString(w, `["kept"]}`)
+	return 0, err
+}
+
+func withErasure(t *testing.T, test func(fixture)) {
+	longtest.Skip(t)
+	virtual.Test(t, func(t *testing.T) {
+		f := newFixture(t, 1, func(cfg *stele.Config) {
+			cfg.EraseWithin = time.Hour
+			cfg.Tick = 250 * time.Millisecond
+		})
+		f.Allow(3 * time.Hour)
+		f.ctx = f.Ctx
+		test(f)
+	})
+}
+
+// Any entry in the log of an empty machine makes erasure due.
+func TestErasureDoesNotOvertakeALongLoad(t *testing.T) {
+	for name, before := range map[string]func(fixture, *state.Replica[int]){
+		"after a failed load": fixture.failLoad,
+		"after Lead":          func(f fixture, r *state.Replica[int]) { f.lead(r, 1) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			withErasure(t, func(f fixture) {
+				r := f.open(0, new(list), state.Config{})
+				before(f, r)
+
+				require.NoError(f, r.Load(f.ctx, func() (io.WriterTo, error) { return slowUpload{15}, nil }))
+				require.True(f, strings.Contains(f.Text(r.Topic()), "secret"))
+
+				time.Sleep(25 * time.Minute) // as after a quick load
+				require.False(f, strings.Contains(f.Text(r.Topic()), "secret"))
+				require.Equal(f, []string{"kept"}, f.items(0))
+			})
+		})
+	}
+}
+
+func TestErasureDoesNotWaitForACrashedLoad(t *testing.T) {
+	withErasure(t, func(f fixture) {
+		r := f.open(0, new(list), state.Config{})
+		f.lead(r, 1)
+		dying := &upload{midway: func() error { f.Kill(0); return nil }}
+		require.Error(f, r.Load(f.ctx, dying.open))
+		f.Restart(0)
+
+		r = f.open(0, new(list), state.Config{})
+		require.Equal(f, 1, f.chunks(r.Topic()))
+		time.Sleep(40 * time.Minute)
+		require.Zero(f, f.chunks(r.Topic()))
+	})
+}

@@ -32,6 +32,15 @@ func (r *Replica[R]) eraseLog(ctx context.Context) {
 			_, err = l.host.Loader.Roll(ctx, l.partition(snapshots), false)
 		}
 
+		// A snapshot would overtake the load. The log stays due, and is erased when the load has ended.
+		var loading bool
+		if due && err == nil {
+			loading, err = r.isLoading(ctx)
+		}
+		if loading {
+			return
+		}
+
 		if due && err == nil {
 			err = r.Snapshot(ctx)
 		}
@@ -44,6 +53,29 @@ func (r *Replica[R]) eraseLog(ctx context.Context) {
 			r.logger.Warn("cannot erase old commands; trying again later", zap.Error(err))
 		}
 	})
+}
+
+// loadPatience is the number of steps for which erasure waits for a load that writes no chunk.
+const loadPatience = 2
+
+// isLoading reports whether the machine is empty, and some replica seems to be loading it.
+func (r *Replica[R]) isLoading(ctx context.Context) (bool, error) {
+	if p := r.progress(); !p.isEmpty() {
+		return false, nil
+	}
+
+	loads, err := r.log.listLoads(ctx)
+	if err != nil {
+		return false, err
+	}
+
+	now := r.log.env.Time.Now()
+	for _, load := range loads.byID {
+		if load.isRunning(now, loadPatience*r.log.env.ErasureStep) {
+			return true, nil
+		}
+	}
+	return false, nil
 }
 
 // mayDeferSnapshot reports whether the second snapshot of an erasure waits until the log is due again. Two in a row

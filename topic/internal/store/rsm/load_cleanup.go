@@ -135,6 +135,11 @@ type loadAttempt struct {
 	failed  bool
 }
 
+// isRunning reports whether the load has not failed, and has written a chunk within patience.
+func (a *loadAttempt) isRunning(now time.Time, patience time.Duration) bool {
+	return !a.failed && now.Sub(a.written) < patience
+}
+
 // listLoads reads the partition of the chunks.
 func (l *Log) listLoads(ctx context.Context) (loadList, error) {
 	reader := l.newReader()
@@ -179,7 +184,7 @@ func (l loadList) lastNeedless(now time.Time) (storage.Offset, bool) {
 	last := l.end - 1
 	for _, load := range l.byID {
 		oldest = min(oldest, load.first)
-		if !load.failed && now.Sub(load.written) < abandonAfter {
+		if load.isRunning(now, abandonAfter) {
 			last = min(last, load.first-1)
 		}
 	}
