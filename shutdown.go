@@ -171,9 +171,10 @@ func stopPlan(name string, node NodeID, outage insync.Outage) StopPlan {
 // and a restart with the same directory cancels it.
 //
 // In a cluster with one or two voters, it is enough that one member stays. A disposable member without a
-// replica, vote or backlog waits for no replacement and no quorum. WaitToStop returns nil as soon as its removal is
+// replica, vote or backlog waits for no replacement. WaitToStop returns nil as soon as its removal is
 // certain, which takes five seconds only if [Node.ReadyHandler] must first warn a load balancer. It also
-// returns nil if such a node is not ready, and after 15 seconds in any case.
+// returns nil if such a node is not ready, and after 15 seconds, but only if the live voters would keep their
+// majority without one of them: the node may have been given a vote that it does not know of.
 //
 // A node that is made disposable, and stopped before it has delivered its earlier Accept backlog,
 // leaves as if an operator had decommissioned it.
@@ -234,6 +235,7 @@ func (n *Node) handOver(ctx context.Context) error {
 		Removed:  n.wasRemoved,
 		Depart:   n.requestDeparture,
 		Empty:    n.holdsNothing,
+		Spared:   n.isSpared,
 		Leaving:  n.isLeaving,
 		Unready: func() string {
 			if r := n.Readiness(); !r.Ready() {
@@ -248,6 +250,12 @@ func (n *Node) handOver(ctx context.Context) error {
 func (n *Node) holdsNothing() bool {
 	p := n.parts.Load()
 	return p != nil && p.disposal.Empty()
+}
+
+// isSpared reports whether this member holds nothing, and the cluster needs no vote that it may have got unawares.
+func (n *Node) isSpared() bool {
+	p := n.parts.Load()
+	return p != nil && p.disposal.Empty() && p.disposal.Spared()
 }
 
 // isLeaving reports whether this node's departure can no longer be canceled.
@@ -290,7 +298,7 @@ func (n *Node) requestDeparture() (state string, begun bool) {
 // warnOfSkippedHandOver logs what a disposable member still holds when it is closed.
 func (n *Node) warnOfSkippedHandOver() {
 	self := n.ids().Node
-	if !n.cfg.Disposable || self == 0 || n.wasRemoved() || n.hasNoNetwork() || n.holdsNothing() {
+	if !n.cfg.Disposable || self == 0 || n.wasRemoved() || n.hasNoNetwork() || n.isSpared() {
 		return
 	}
 

@@ -82,6 +82,14 @@ func (a *Agent) Empty() bool {
 	return !a.needed.Load()
 }
 
+// Spared reports whether the cluster can spare an Empty node before it has confirmed the departure. The leader
+// needs no response from a learner to promote it, so the node's own view of its seat is not enough.
+func (a *Agent) Spared() bool {
+	meta := a.cfg.Meta
+	self, _ := meta.Member(a.cfg.Self)
+	return self.Liveness.Observer || self.Liveness.Leaving() || sparesLearner(meta.Members(), meta.GroupStatus().Conf.Voters)
+}
+
 func (a *Agent) holdsAnything(self metastore.Member) bool {
 	meta := a.cfg.Meta
 	conf := meta.GroupStatus().Conf

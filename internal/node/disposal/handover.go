@@ -33,6 +33,7 @@ type HandOver struct {
 	Ended   func() error           // returns nil unless the node is closed, removed or failed
 	Removed func() bool
 	Empty   func() bool   // see Agent.Empty
+	Spared  func() bool   // it is empty, and Agent.Spared holds
 	Leaving func() bool   // the cluster will remove the node without its help
 	Unready func() string // says why the node is not ready, as without a quorum, or returns ""
 	// Depart requests the departure, and may be repeated. It describes how far the decommission is, or
@@ -40,8 +41,8 @@ type HandOver struct {
 	Depart func() (state string, begun bool)
 }
 
-// Wait returns nil once the node has been removed, or if it holds nothing and waiting would not help. If ctx
-// or the node ends first, the error says what is left and has the outcome Unknown.
+// Wait returns nil once the node has been removed, or if it holds nothing, the cluster can spare it and waiting
+// would not help. If ctx or the node ends first, the error says what is left and has the outcome Unknown.
 func (h HandOver) Wait(ctx context.Context) error {
 	waiting := h.Problems.Track(problem.StopWaiting)
 	defer waiting.End()
@@ -57,11 +58,15 @@ func (h HandOver) Wait(ctx context.Context) error {
 
 		empty := h.Empty()
 		unready := h.Unready()
-		if empty && (h.Leaving() || ended != nil || unready != "" || clock.System().Now().Sub(began) >= emptyLimit) {
+		spared := h.Spared()
+		if spared && (h.Leaving() || ended != nil || unready != "" || clock.System().Now().Sub(began) >= emptyLimit) {
 			return nil
 		}
 
 		state, begun := h.Depart()
+		if empty && !spared {
+			state += "; it may have been given a vote that the metadata's quorum needs"
+		}
 		if unready != "" && ended == nil {
 			state += "; it is not ready (" + unready + "): remove that cause, or start the members that are down"
 		}

@@ -10,6 +10,7 @@ package disposal
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/stelelog/stele/internal/standing"
@@ -53,6 +54,18 @@ func checkRemaining(members []metastore.Member, voters int, topics []metastore.T
 		}
 	}
 	return nil
+}
+
+// sparesLearner reports whether the metadata keeps its quorum without a learner that has got a vote and does not
+// know it yet. That vote may be an additional one, or have been taken from any voter.
+func sparesLearner(members []metastore.Member, voters []raftlog.ReplicaID) bool {
+	live := 0
+	for _, m := range members {
+		if slices.Contains(voters, m.Replica) && !m.Liveness.Down() {
+			live++
+		}
+	}
+	return live-1 > len(voters)/2
 }
 
 // process is what a node knows about itself beyond the metadata.
