@@ -25,6 +25,9 @@ const closeTimeout = 15 * time.Second
 // deliveryTimeout is the part of closeTimeout in which producers may deliver their records.
 const deliveryTimeout = 5 * time.Second
 
+// recallTimeout is the part of closeTimeout in which the workers of queues may return their jobs.
+const recallTimeout = 2 * time.Second
+
 // Shutdown stops any node properly: it calls [Node.WaitToStop], and then [Node.Close]. A fixed member
 // thus waits until its stop costs no majority, and a disposable one until it has handed over its
 // replicas. A single node and a client do not wait. Stop your own work first, because calls that are
@@ -32,6 +35,7 @@ const deliveryTimeout = 5 * time.Second
 //
 // After the wait, even a failed one, producers refuse new records and get up to five seconds to deliver
 // those that they hold. Their callbacks do not delay that. To allow more time, close the producers first.
+// From then on, the workers of queues take no jobs, and no failure of a handler counts as an attempt.
 //
 // ctx limits the wait, which otherwise lasts for as long as another node is down. So give it a fresh
 // deadline, also in a deferred call. If ctx is already canceled, as that of signal.NotifyContext is after
@@ -322,6 +326,9 @@ func (n *Node) warnOfSkippedHandOver() {
 // for a hung disk sync even after ctx ends, because the directory must stay locked until the
 // sync returns.
 //
+// Close first interrupts the handlers of queues, and returns their jobs without using up an attempt. That
+// takes at most two seconds, and at most half of the time that ctx has left.
+//
 // Prefer [Node.Shutdown], which delivers those records. Close does not check that the others can spare the
 // node, and transfers no leadership if ctx has ended. A disposable member logs what it leaves behind.
 //
@@ -343,7 +350,7 @@ func (n *Node) Close(ctx context.Context) error {
 	}
 
 	n.orderly.Store(true)
-	n.beginShutdown(func(p *parts) error { return p.host.Close(ctx) })
+	n.beginShutdown(ctx, func(p *parts) error { return p.host.Close(ctx) })
 	if err := n.guard.Wait(ctx, n.closed); err != nil {
 		return raftlog.Retry(fmt.Errorf("stele: the node is still closing: %w", err))
 	}
@@ -362,7 +369,10 @@ func (n *Node) Abort() {
 		_ = abort(p) // interrupts the leadership transfers of a running Close
 	}
 
-	n.beginShutdown(abort)
+	noTime, cancel := context.WithCancel(context.Background())
+	cancel()
+	n.beginShutdown(noTime, abort)
+	n.cancel() // interrupts a running Close that returns jobs
 	<-n.closed
 	_ = n.awaitCallbacks(context.Background())
 }
@@ -378,7 +388,13 @@ func (n *Node) awaitCallbacks(ctx context.Context) (err error) {
 }
 
 // beginShutdown starts the shutdown, once. n.closed is closed when it is complete.
-func (n *Node) beginShutdown(endHost func(*parts) error) {
+// ctx limits the time in which jobs are returned.
+func (n *Node) beginShutdown(ctx context.Context, endHost func(*parts) error) {
+	p := n.parts.Load()
+	if p != nil {
+		p.topics.Internals().Env().Stop.Begin() // before a handler can see ErrClosed
+	}
+
 	n.mu.Lock()
 	first := !n.mu.closed
 	n.mu.closed = true
@@ -387,9 +403,29 @@ func (n *Node) beginShutdown(endHost func(*parts) error) {
 	if first {
 		go func() {
 			defer close(n.closed)
+			if p != nil {
+				n.recallJobs(ctx, p)
+			}
 			n.result = n.shutdown(endHost)
 		}()
 	}
+}
+
+// recallJobs lets the workers of queues return their jobs. It leaves time for the leadership transfers.
+func (n *Node) recallJobs(ctx context.Context, p *parts) {
+	if ctx.Err() != nil {
+		return
+	}
+
+	limit := recallTimeout
+	if deadline, ok := ctx.Deadline(); ok {
+		limit = min(limit, deadline.Sub(clock.System().Now())/2)
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	defer context.AfterFunc(n.ctx, cancel)()
+	p.topics.Internals().Env().Stop.Recall(ctx)
 }
 
 // shutdown stops the node and releases its resources. endHost closes or aborts the raft host.

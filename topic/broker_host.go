@@ -154,6 +154,12 @@ func (h brokerHost) fetch(
 	return f, err
 }
 
+// finishProducers implements access.Topics.FinishProducers.
+func (m *Manager) finishProducers(ctx context.Context) {
+	m.stopping.Begin()
+	m.producers.Finish(ctx)
+}
+
 // Internals is reserved for the packages of this module. Its result may change in any
 // release.
 func (m *Manager) Internals() access.Topics {
@@ -174,7 +180,7 @@ func (m *Manager) Internals() access.Topics {
 		MeasureStores: func(s ext.StoreMeter) { m.mover.Stores.Store(&s) },
 
 		GiveToHost:      func(p interface{ Flush(context.Context) error }) { (*producer.Producer)(p.(*Producer)).GiveToHost() },
-		FinishProducers: m.producers.Finish,
+		FinishProducers: m.finishProducers,
 		Undelivered:     m.producers.Undelivered,
 	}
 }

@@ -21,11 +21,21 @@ import (
 )
 
 // Drain makes this node's producers reject new records with ErrDraining. It returns the bytes
-// of accepted records that have no result yet. Once it returns 0, it does so until Undrain.
-func (m *Manager) Drain() (bytes uint64) { return m.producers.Drain() }
+// of accepted records that have no result yet. It also makes the workers of queues return their
+// jobs, and returns at least 1 until they have. Once it returns 0, it does so until Undrain.
+func (m *Manager) Drain() (bytes uint64) {
+	returned := m.stopping.Leave()
+	if bytes = m.producers.Drain(); !returned {
+		return max(bytes, 1)
+	}
+	return bytes
+}
 
 // Undrain reverses Drain.
-func (m *Manager) Undrain() { m.producers.Undrain() }
+func (m *Manager) Undrain() {
+	m.producers.Undrain()
+	m.stopping.Stay()
+}
 
 // planDrain returns a planner that has planned all moves off a node. With nil disks, every copy has room.
 func planDrain(members []metastore.Member, topics []metastore.Topic, node raftlog.NodeID, disks map[raftlog.NodeID]*move.Disk) *planner {

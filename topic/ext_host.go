@@ -47,6 +47,7 @@ func (h extHost) Env() ext.Env {
 	c := &h.m.cfg
 	return ext.Env{
 		Life:        h.m.lifetime,
+		Stop:        h.m.stopping,
 		Node:        c.Node,
 		Meta:        c.Meta,
 		Clock:       c.Clock,

@@ -95,6 +95,7 @@ type Manager struct {
 	forwarded *forward.Server
 	compactor compactor
 
+	stopping *ext.Stop
 	lifetime context.Context // ends when the manager is closed or has failed
 	stop     context.CancelCauseFunc
 	running  sync.WaitGroup
@@ -146,6 +147,7 @@ func newManager(cfg Config) *Manager {
 	}
 	m.buffers.MaxBytes = 2 * maxFetchBytes
 	m.lifetime, m.stop = context.WithCancelCause(context.Background())
+	m.stopping = ext.NewStop(m.lifetime)
 	m.mu.replicas = map[address]*replica{}
 	m.mu.failures = map[address]error{}
 

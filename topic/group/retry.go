@@ -95,6 +95,12 @@ func (d *dispatcher) judge(t *task, cause error) failure {
 	f := failure{cause: cause, hung: t.hung}
 	f.delay = backoff.Attempt(t.attempts+1, d.cfg.RetryDelay, d.cfg.MaxRetryDelay, d.service.env.Rand())
 	d.site.Run(func() { // the error's methods are the host's code
+		// The stop of a node may have caused the error, so it uses up no attempt.
+		if d.service.env.Stop.Reason() != nil || errors.Is(cause, topic.ErrDraining) {
+			f.snoozed = true
+			return
+		}
+
 		f.permanent = errors.Is(cause, deadletter.ErrPermanent)
 		if p, ok := errors.AsType[deadletter.Postponement](cause); ok && !f.permanent {
 			f.delay, f.snoozed = p.Postpone()

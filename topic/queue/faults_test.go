@@ -59,12 +59,16 @@ func (h *history) add(d testcluster.Lease, messages ...stele.QueueMessage) {
 }
 
 // run is a worker whose handler is mostly quick, and sometimes slow or panics.
-func (h *history) run(ctx context.Context, q *stele.Queue, rng *rand.Rand) error {
+func (h *history) run(ctx context.Context, node *stele.Node, q *stele.Queue, rng *rand.Rand) error {
 	asked := time.Now()
 	return q.Run(ctx, func(_ context.Context, m stele.QueueMessage) error {
 		choice := rng.IntN(6)
-		h.add(testcluster.Lease{Asked: asked, Received: time.Now(), MayBeAck: choice != 0}, m)
-		defer func() { asked = time.Now() }()
+		d := testcluster.Lease{Asked: asked, Received: time.Now(), MayBeAck: choice != 0}
+		defer func() {
+			d.Stopping = testcluster.IsStopping(node)
+			h.add(d, m)
+			asked = time.Now()
+		}()
 		if choice == 0 {
 			panic("bug")
 		} else if choice < 3 {
@@ -85,7 +89,7 @@ func (h *history) work(ctx context.Context, t *testing.T, node *stele.Node, rng 
 		q, err = node.OpenQueue(ctx, "tasks", "q")
 	}
 	if useRun {
-		err := h.run(ctx, q, rng)
+		err := h.run(ctx, node, q, rng)
 		assert.True(t, ctx.Err() != nil || errors.Is(err, stele.ErrClosed), "%v", err)
 		return
 	}
@@ -102,6 +106,7 @@ func (h *history) work(ctx context.Context, t *testing.T, node *stele.Node, rng 
 		case 0:
 			_ = q.Reject(ctx, messages...)
 		case 1:
+			d.Stopping = testcluster.IsStopping(node)
 			_ = q.Nack(ctx, 200*time.Millisecond, messages...)
 		case 2:
 			if q.Extend(ctx, 2*time.Second, messages...) == nil {

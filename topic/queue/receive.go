@@ -78,10 +78,11 @@ type report struct {
 // once they total 1 MiB.
 //
 // Receive turns to other partitions while one is unavailable. It fails if ctx
-// ends, the node closes, or the queue or its topic is deleted.
+// ends, the node closes, or the queue or its topic is deleted. It leases nothing
+// while the node refuses writes because it shuts down or leaves its cluster.
 func (q *Queue) Receive(ctx context.Context, limit int) (_ []Message, err error) {
 	defer q.annotate(&err, "receive from")
-	return q.receive(ctx, limit, nil)
+	return q.receive(ctx, limit, nil, nil)
 }
 
 // ReceiveWithin is like Receive, but waits for at most wait, from 0 to 7 days, until records are
@@ -90,7 +91,7 @@ func (q *Queue) Receive(ctx context.Context, limit int) (_ []Message, err error)
 // even a wait of 0 finds the records that are there.
 //
 // If it finds none and a partition does not respond within 2 seconds, it returns an error with the
-// outcome Retry.
+// outcome Retry. So it does while the node is stopping, with ErrClosed or ErrDraining.
 func (q *Queue) ReceiveWithin(ctx context.Context, limit int, wait time.Duration) (messages []Message, err error) {
 	defer q.annotate(&err, "receive from")
 	if err := checkWait("wait", wait, 0); err != nil {
@@ -99,8 +100,11 @@ func (q *Queue) ReceiveWithin(ctx context.Context, limit int, wait time.Duration
 
 	timer := q.service.env.Clock.NewTimer(wait)
 	defer timer.Stop()
-	if messages, err = q.receive(ctx, limit, timer.C()); len(messages) > 0 || err != nil {
+	if messages, err = q.receive(ctx, limit, timer.C(), nil); len(messages) > 0 || err != nil {
 		return messages, err
+	}
+	if err := q.service.env.Stop.Reason(); err != nil {
+		return nil, err
 	}
 
 	// The wait may have ended before a watch could report the records that are there.
@@ -137,8 +141,8 @@ func (q *Queue) survey(ctx context.Context) []report {
 	return reports
 }
 
-// receive is Receive, but returns nothing once timeout has a value.
-func (q *Queue) receive(ctx context.Context, limit int, timeout <-chan time.Time) ([]Message, error) {
+// receive is Receive, but returns nothing once timeout has a value. h is nil unless the caller is a worker.
+func (q *Queue) receive(ctx context.Context, limit int, timeout <-chan time.Time, h *holder) ([]Message, error) {
 	if limit < 1 || limit > queuestate.MaxUnsettled {
 		return nil, invalid.Field("limit", limit, "1 to 4096")
 	}
@@ -148,6 +152,16 @@ func (q *Queue) receive(ctx context.Context, limit int, timeout <-chan time.Time
 			nudge(q.poller.wake)
 			return nil, q.poller.explain(err)
 		}
+
+		h.set(true)
+		if q.service.env.Stop.Reason() != nil {
+			h.set(false)
+			if !q.awaitResume(ctx, timeout) {
+				return nil, nil
+			}
+			continue
+		}
+
 		if p, ok := q.pick(limit, anyPartition); ok {
 			r := q.exchange(ctx, p, &call{limit: limit}, wait)
 			if len(r.messages) > 0 || refused(r.err) {
@@ -164,6 +178,7 @@ func (q *Queue) receive(ctx context.Context, limit int, timeout <-chan time.Time
 			}
 		}
 
+		h.set(false)
 		if !q.awaitWake(ctx, timeout) {
 			return nil, nil
 		}

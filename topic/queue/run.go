@@ -16,6 +16,7 @@ import (
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/group"
 	"github.com/stelelog/stele/topic/internal/deliver/deadletter"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
@@ -50,6 +51,11 @@ const (
 // found to be lost, when ctx ends and when the node closes. An ordinary error returned
 // after ctx has ended does not count as an attempt.
 //
+// Nor does the stop of a node use up an attempt. Once the node refuses writes, because it shuts
+// down or leaves its cluster, Run takes no messages and no error of handle counts. At last the
+// node ends handle's context and returns the message. If handle ignores that, the message is
+// delivered again after Config.Visibility. An error that matches ErrDraining never counts.
+//
 // Without Config.Timeout, handle runs on the calling goroutine. Its context and its
 // lease end after an hour or Config.Visibility, whichever is longer. If it still does
 // not return, that is a problem, and the worker keeps waiting. With a Timeout, handle runs
@@ -70,6 +76,8 @@ func (q *Queue) Run(ctx context.Context, handle func(context.Context, Message) e
 // run is Run. It also returns, with nil, if prefetch has too many workers.
 func (q *Queue) run(ctx context.Context, handle func(context.Context, Message) error, prefetch *prefetcher) error {
 	w := &worker{Queue: q, handle: q.traced(handle), prefetch: prefetch}
+	w.holder.stop = q.service.env.Stop
+	defer w.holder.set(false)
 	defer w.settling.Wait()
 
 	q.poller.workers.Add(1)
@@ -84,7 +92,7 @@ func (q *Queue) run(ctx context.Context, handle func(context.Context, Message) e
 			}
 
 			var err error
-			if next, err = q.receive(ctx, 1, recheck); err != nil {
+			if next, err = q.receive(ctx, 1, recheck, &w.holder); err != nil {
 				q.annotate(&err, "receive from")
 				return err
 			}
@@ -166,10 +174,11 @@ type worker struct {
 	handle   func(context.Context, Message) error
 	prefetch *prefetcher    // nil without WorkConfig.Prefetch
 	settling sync.WaitGroup // results that wait for a slow partition
+	holder   holder
 	fatal    error
 }
 
-func (w *worker) process(ctx context.Context, m Message) error {
+func (w *worker) process(ctx context.Context, m Message) (failure error) {
 	if err := w.service.check(ctx); err != nil {
 		return err
 	}
@@ -179,7 +188,17 @@ func (w *worker) process(ctx context.Context, m Message) error {
 	defer cancel(nil)
 	running, stop := context.WithCancel(env.Life)
 	defer stop()
-	defer context.AfterFunc(running, func() { cancel(context.Cause(running)) })()
+
+	recalled := env.Stop.Recalled()
+	ignoreRecall := context.AfterFunc(recalled, func() {
+		cancel(context.Cause(recalled))
+		w.returnIfStuck(m, running.Done())
+	})
+	defer func() {
+		if !ignoreRecall() && failure != nil {
+			failure = errRecalled // the node may have resumed by now
+		}
+	}()
 
 	var overdue atomic.Bool // the handler has reached its handlingLimit
 	// Most handlers return before the first extension, and need no goroutine.
@@ -203,6 +222,9 @@ func (w *worker) process(ctx context.Context, m Message) error {
 		defer w.prefetch.release(arrived)
 	}
 
+	if err := env.Stop.Reason(); err != nil {
+		return errRecalled
+	}
 	if m.timing.timeout > 0 {
 		return w.callWithTimeout(ctx, m)
 	}
@@ -322,20 +344,24 @@ func (q *Queue) keepAlive(ctx context.Context, m Message) error {
 }
 
 // decide returns the operation that settles m according to its handler's result.
-func (w *worker) decide(m Message, failure error, stopping bool) queuestate.Op {
+// canceled says that the context of Run has ended.
+func (w *worker) decide(m Message, failure error, canceled bool) queuestate.Op {
 	op := queuestate.Op{Kind: queuestate.Ack, Queue: w.id, Items: []queuestate.Item{m.Receipt.item}}
 	if failure == nil {
 		return op
 	}
-	if failure == errHandlersBusy { // errors.Is would run the host's code
+	if failure == errHandlersBusy || failure == errRecalled { // errors.Is would run the host's code
 		op.Kind = queuestate.Release
 		return op
 	}
 
 	var v *verdict
+	var interrupted, draining bool
 	w.service.handler.Run(func() { // the error's methods are the host's code too
 		op.Cause = deadletter.Cause(failure)
 		errors.As(failure, &v)
+		interrupted = canceled && errors.Is(failure, context.Canceled)
+		draining = errors.Is(failure, topic.ErrDraining) && w.service.newest() >= queuestate.V3
 	})
 	if v != nil && v.Shortened() != nil {
 		list := w.service.env.Problems
@@ -343,18 +369,28 @@ func (w *worker) decide(m Message, failure error, stopping bool) queuestate.Op {
 		w.warn("queue handler asked for too long a delay", m, v.Shortened())
 	}
 
+	stopping := w.service.env.Stop.Reason() != nil || interrupted
 	switch {
-	case v == nil && stopping: // the shutdown may have caused the error, so it costs no attempt
-		op.Kind = queuestate.Release
-		return op
-	case v == nil:
-		op.Kind = queuestate.Nack
-		op.Wait = millis(m.timing.delay(m.Attempt, w.service.env.Rand()))
-	case v.snooze && w.service.newest() >= queuestate.V3:
+	case v != nil && v.snooze && w.service.newest() >= queuestate.V3:
 		op.Kind = queuestate.Snooze
 		op.Wait = millis(v.delay)
 		op.Cause = ""
 		return op
+	case v == nil && (stopping || canceled): // the shutdown may have caused the error, so it costs no attempt
+		op.Kind = queuestate.Release
+		return op
+	case stopping || draining: // Accept is refused long before the workers stop, so they need a delay
+		op.Kind = w.service.nackKind(true)
+		op.Wait = millis(m.timing.delay(m.Attempt, w.service.env.Rand()))
+		if v != nil && !v.permanent {
+			op.Wait = millis(v.delay)
+		}
+		op.Cause = ""
+		w.warn("queue handler failed while a node stops; the attempt does not count", m, failure)
+		return op
+	case v == nil:
+		op.Kind = queuestate.Nack
+		op.Wait = millis(m.timing.delay(m.Attempt, w.service.env.Rand()))
 	case !v.permanent:
 		op.Kind = queuestate.Nack
 		op.Wait = millis(v.delay)
@@ -378,7 +414,7 @@ func (w *worker) finish(ctx context.Context, m Message, failure error) (next []M
 	op := w.decide(m, failure, ctx.Err() != nil)
 
 	var ack call
-	if failure == nil && ctx.Err() == nil && !w.prefetch.surplus() {
+	if failure == nil && ctx.Err() == nil && env.Stop.Reason() == nil && !w.prefetch.surplus() {
 		if _, ok := w.pick(1, int(m.Partition)); ok {
 			ack.limit = 1
 		} else {
@@ -396,7 +432,9 @@ func (w *worker) finish(ctx context.Context, m Message, failure error) (next []M
 	switch {
 	case err != nil && first.Err() != nil: // the other partitions need this worker
 		w.poller.doubt()
+		env.Stop.AddHolders(1)
 		w.settling.Go(func() {
+			defer env.Stop.AddHolders(-1)
 			ctx, cancel := clock.WithTimeout(ctx, env.Clock, env.CallTimeout)
 			defer cancel()
 			if _, _, err := w.settleIn(ctx, m.Partition, op, call{}); err != nil {

@@ -31,13 +31,14 @@ func (q *Queue) Ack(ctx context.Context, messages ...Message) (err error) {
 }
 
 // Nack returns messages to the queue, to be delivered again after delay, from 0
-// to 7 days. A message on its last attempt is dead-lettered at once.
+// to 7 days. A message on its last attempt is dead-lettered at once. While the node
+// refuses writes because it shuts down or leaves its cluster, the attempt does not count.
 func (q *Queue) Nack(ctx context.Context, delay time.Duration, messages ...Message) (err error) {
 	defer q.annotate(&err, "nack in")
 	if err := checkWait("delay", delay, 0); err != nil {
 		return err
 	}
-	return q.settle(ctx, queuestate.Nack, delay, messages)
+	return q.settle(ctx, q.service.nackKind(q.service.env.Stop.Reason() != nil), delay, messages)
 }
 
 // AckReceipts is Ack for a caller that has kept only the messages' receipts.

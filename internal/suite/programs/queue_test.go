@@ -108,7 +108,10 @@ func (w *queueWorkload) handle(c *client, q *stele.Queue, messages []stele.Queue
 	case 0:
 		_ = call(func(ctx context.Context) error { return q.Reject(ctx, messages...) })
 	case 1:
-		_ = call(func(ctx context.Context) error { return q.Nack(ctx, time.Second, messages...) })
+		_ = call(func(ctx context.Context) error {
+			l.Stopping = l.Stopping || testcluster.IsStopping(c.node)
+			return q.Nack(ctx, time.Second, messages...)
+		})
 	case 2:
 		extend(2 * queueVisibility)
 	default:

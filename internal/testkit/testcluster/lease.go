@@ -3,6 +3,8 @@ package testcluster
 import (
 	"fmt"
 	"time"
+
+	"github.com/stelelog/stele"
 )
 
 // A Lease is what a worker saw of one delivery from a work queue.
@@ -14,7 +16,18 @@ type Lease struct {
 	Settled   time.Time // when Ack returned nil
 	Acked     bool      // that was certainly within the lease
 	MayBeAck  bool
+	// Stopping says that the node was stopping when the worker gave the record up. The next lease may then
+	// repeat the attempt.
+	Stopping bool
 }
+
+// IsStopping reports whether a node that has joined refuses writes because it closes or leaves.
+func IsStopping(n *stele.Node) bool {
+	return n.Internals().Topics.Internals().Env().Stop.Reason() != nil
+}
+
+// precedes reports whether l came before another lease of the same attempt, and may have been returned.
+func (l Lease) precedes(other Lease) bool { return l.Stopping && l.Received.Before(other.Received) }
 
 // CheckLeases checks the deliveries of one record of a drained queue, given the
 // number of its dead letters: it had one lease at a time, none after its
@@ -35,9 +48,10 @@ func CheckLeases(leases []Lease, deadLetters, maxAttempts int) error {
 		for j, later := range leases {
 			switch {
 			case i == j || later.Attempt < l.Attempt:
+			case later.Attempt == l.Attempt && later.precedes(l):
 			case l.Acked || (!l.Settled.IsZero() && later.Asked.After(l.Settled)):
 				return fmt.Errorf("was delivered after its ack: %+v", leases)
-			case later.Attempt == l.Attempt || later.Received.Before(l.HeldUntil):
+			case (later.Attempt == l.Attempt && !l.precedes(later)) || later.Received.Before(l.HeldUntil):
 				return fmt.Errorf("had two leases: %+v", leases)
 			}
 		}

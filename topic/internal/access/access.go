@@ -41,7 +41,7 @@ type Topics struct {
 	// GiveToHost marks a *topic.Producer as the host's.
 	GiveToHost func(producer interface{ Flush(context.Context) error })
 	// FinishProducers makes the host's producers refuse new records, and waits until the others have their
-	// results or ctx ends.
+	// results or ctx ends. It begins the node's ext.Stop.
 	FinishProducers func(ctx context.Context)
 	// Undelivered returns an error that counts the records which have failed since then, or nil. Call it
 	// after the manager is closed.

@@ -205,6 +205,7 @@ func EpochOf(term storage.Term) uint32 { return uint32(term / raftlog.RecoveryTe
 // Env holds what a feature shares with its node.
 type Env struct {
 	Life        context.Context // ends when the node closes, is removed or fails; see Ended
+	Stop        *Stop           // precedes the end of Life, unless the node fails
 	Node        storage.NodeID
 	Meta        *metastore.Store
 	Clock       clock.Clock
