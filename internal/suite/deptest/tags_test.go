@@ -29,6 +29,7 @@ var integration = []string{
 	"internal/suite/campaign",
 	"internal/suite/clienttest",
 	"internal/suite/compactedmap",
+	"internal/suite/compare/service",
 	"internal/suite/doctest",
 	"internal/suite/drills",
 	"internal/suite/e2e",

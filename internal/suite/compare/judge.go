@@ -1,0 +1,99 @@
+package main
+
+import (
+	"maps"
+	"path"
+	"slices"
+)
+
+// runs holds the figures of each run of one seed on one build.
+type runs []map[string]float64
+
+// A tolerance is the difference that does not matter, even if every run shows it.
+type tolerance struct {
+	absolute float64
+	relative float64 // to the release's figure
+	isCost   bool    // it may rise when more calls succeed
+}
+
+// tolerances lists the measures that are judged. A lower value is better, except for success.
+var tolerances = map[string]tolerance{
+	"success":       {absolute: 0.05},
+	"median-ms":     {absolute: 5, relative: 0.3, isCost: true},
+	"p95-ms":        {absolute: 50, relative: 1, isCost: true},
+	"dead-letters":  {absolute: 1, relative: 0.5},
+	"repeats":       {absolute: 5, relative: 0.5},
+	"errors":        {absolute: 1, relative: 0.5},
+	"lost":          {},
+	"listed":        {},
+	"bytes-written": {absolute: 1 << 20, relative: 0.2, isCost: true},
+	"bytes-stored":  {absolute: 4 << 20, relative: 0.2, isCost: true},
+	"bytes-sent":    {absolute: 200 << 10, relative: 0.2, isCost: true},
+}
+
+// worse returns the figures in which every run of the tree is worse than every run of the release, by more
+// than the tolerance. The tree then differs from the release by more than the release differs from itself.
+func worse(release, tree runs) (names []string) {
+	for name := range namesOf(release, tree) {
+		row, measure := path.Split(name)
+		allowed, judged := tolerances[measure]
+		if !judged {
+			continue
+		}
+
+		old := release.values(name)
+		current := tree.values(name)
+		if len(old) == 0 || len(current) == 0 {
+			continue
+		}
+
+		// A call that takes long, or a record that takes space, is better than a failure.
+		if allowed.isCost && succeedsMore(release, tree, row+"success") {
+			continue
+		}
+
+		gap := slices.Min(current) - slices.Max(old)
+		if measure == "success" {
+			gap = slices.Min(old) - slices.Max(current)
+		}
+		if gap > allowed.absolute+allowed.relative*slices.Max(old) {
+			names = append(names, name)
+		}
+	}
+
+	slices.Sort(names)
+	return names
+}
+
+func succeedsMore(release, tree runs, name string) bool {
+	return mean(tree.values(name)) > mean(release.values(name))+0.02
+}
+
+func mean(values []float64) (m float64) {
+	for _, v := range values {
+		m += v / float64(len(values))
+	}
+	return m
+}
+
+// values returns one figure of each run. A report leaves out a count that is zero, and a latency or share of
+// calls that it does not have.
+func (rs runs) values(name string) (values []float64) {
+	isCount := !slices.Contains([]string{"success", "median-ms", "p95-ms"}, path.Base(name))
+
+	for _, figures := range rs {
+		if v, ok := figures[name]; ok || isCount {
+			values = append(values, v)
+		}
+	}
+	return values
+}
+
+// namesOf returns a map whose keys are the names of all figures.
+func namesOf(release, tree runs) map[string]float64 {
+	names := map[string]float64{}
+	for _, figures := range slices.Concat(release, tree) {
+		maps.Copy(names, figures)
+	}
+	return names
+}

@@ -1,0 +1,70 @@
+package main
+
+import (
+	"regexp"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+)
+
+// each returns one run for each value of a figure.
+func each(name string, values ...float64) (rs runs) {
+	for _, v := range values {
+		rs = append(rs, map[string]float64{name: v})
+	}
+	return rs
+}
+
+func TestAFigureIsWorseOnlyBeyondTheReleasesOwnVariation(t *testing.T) {
+	const success = "put/after/success"
+	const median = "put/after/median-ms"
+	const letters = "queue/during/dead-letters"
+
+	for _, test := range []struct {
+		name          string
+		release, tree runs
+		want          []string
+	}{
+		{"fewer successes", each(success, 0.9, 0.92), each(success, 0.4, 0.8), []string{success}},
+		{"more successes", each(success, 0.4), each(success, 0.9), nil},
+		{"within the tolerance", each(success, 0.9), each(success, 0.86), nil},
+		{"the release varies as much", each(success, 0.9, 0.5), each(success, 0.5, 0.5), nil},
+		{"one unlucky run", each(success, 0.9, 0.9), each(success, 0.2, 0.9), nil},
+		{"slower", each(median, 100), each(median, 150), []string{median}},
+		{"faster", each(median, 150), each(median, 100), nil},
+		{"a missing count is zero", runs{{}}, each(letters, 20), []string{letters}},
+		{"a missing latency is unknown", runs{{}}, each(median, 100), nil},
+		{"a new problem", runs{{}}, each("overloaded/after/listed", 1), []string{"overloaded/after/listed"}},
+		{"slower, because fewer calls fail", runs{{success: 0.5, median: 100}}, runs{{success: 1, median: 900}}, nil},
+		{"successes do not excuse a loss", runs{{"queue/during/success": 0.5}}, runs{{"queue/during/success": 1, letters: 20}}, []string{letters}},
+	} {
+		assert.Equal(t, test.want, worse(test.release, test.tree), test.name)
+	}
+}
+
+func TestAChangeExcusesOnlyItsOwnFiguresSeedsAndReleases(t *testing.T) {
+	changes := []change{{
+		releases: []string{"old"},
+		scenario: "shutdown of",
+		figures:  "shutdown/.*-ms",
+	}}
+	names := []string{"put/during/median-ms", "shutdown/during/median-ms"}
+
+	regressions, excused := splitIntended(changes, "old", "put; shutdown of member 1", names)
+	assert.Equal(t, names[:1], regressions)
+	assert.Equal(t, names[1:], excused)
+
+	regressions, _ = splitIntended(changes, "new", "put; shutdown of member 1", names)
+	assert.Equal(t, names, regressions)
+
+	regressions, _ = splitIntended(changes, "old", "put; crash of member 1", names)
+	assert.Equal(t, names, regressions)
+}
+
+func TestEachIntendedChangeIsComplete(t *testing.T) {
+	for _, c := range intended {
+		assert.NotEmpty(t, c.reason)
+		assert.NotEmpty(t, c.releases, c.reason)
+		assert.False(t, regexp.MustCompile("^("+c.figures+")$").MatchString("cluster/after/success"), "too broad: %s", c.reason)
+	}
+}

@@ -1,0 +1,198 @@
+//go:build integration
+
+package service
+
+import (
+	"cmp"
+	"context"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele"
+)
+
+type eventKind string
+
+const (
+	stall        eventKind = "stall"        // of one disk
+	stallOfAll   eventKind = "stall-all"    // of all disks
+	crash        eventKind = "crash"        // and a restart
+	fullDisk     eventKind = "full-disk"    // another program fills it
+	isolation    eventKind = "isolation"    // all links to the members are cut
+	cutLink      eventKind = "cut-link"     // the link to one member is cut
+	shutdown     eventKind = "shutdown"     // and a restart
+	join         eventKind = "join"         // of a further member
+	decommission eventKind = "decommission" // of a member that does not run the service
+)
+
+// kinds repeats the frequent events, and those that few scenarios allow.
+var kinds = []eventKind{stall, stallOfAll, crash, crash, fullDisk, isolation, cutLink, shutdown, shutdown, join, decommission, decommission}
+
+// An event happens to one machine. Its times count from the start of the first event.
+type event struct {
+	kind       eventKind
+	machine    int
+	at, length time.Duration
+}
+
+// drawEvents returns up to two events, which happen to different machines and overlap.
+func drawEvents(random *rand.Rand, s scenario) (events []event) {
+	const second = time.Second
+
+	for count := oneOf(random, 0, 1, 2, 2, 2, 2, 2, 2); len(events) < count; {
+		e := event{
+			kind:    oneOf(random, kinds...),
+			machine: oneOf(random, random.IntN(s.members), oneOf(random, s.machines...)),
+			length:  oneOf(random, 1*second, 2*second, 5*second, 5*second, 12*second, 12*second, 12*second, 75*second),
+		}
+
+		// Deploys are far more frequent than faults, so they are what a fault most often meets.
+		if len(events) > 0 && random.IntN(5) < 2 {
+			e.kind = shutdown
+			e.machine = oneOf(random, s.machines...)
+		}
+
+		switch e.kind {
+		case stall, stallOfAll:
+			e.length = oneOf(random, second/2, second, 3*second)
+		case shutdown, join, decommission:
+			e.length = 12 * second
+		}
+
+		if len(events) > 0 {
+			e.at = time.Duration(random.Int64N(int64(events[0].length))).Round(second / 10)
+		}
+		if s.allows(e, events) {
+			events = append(events, e)
+		}
+	}
+	return events
+}
+
+func (s scenario) allows(e event, earlier []event) bool {
+	if slices.ContainsFunc(earlier, func(other event) bool { return other.machine == e.machine }) {
+		return false
+	}
+
+	switch e.kind {
+	case crash, isolation, cutLink, shutdown:
+		return true
+	case decommission:
+		threeStay := s.members > 3 && (len(earlier) == 0 || earlier[0].kind != decommission)
+		return threeStay && e.machine < s.members && !slices.Contains(s.machines, e.machine)
+	}
+	return e.machine < s.members
+}
+
+// bystander returns a member to which no event happens.
+func (s scenario) bystander() (member int) {
+	for slices.ContainsFunc(s.events, func(e event) bool { return e.machine == member }) {
+		member++
+	}
+	return member
+}
+
+// playEvents returns when the last event has ended. All steps run on the test's goroutine, as topictest requires.
+func (c *cluster) playEvents() {
+	type step struct {
+		at time.Duration
+		do func()
+	}
+
+	var steps []step
+	for _, e := range c.events {
+		begin, end := c.stepsOf(e)
+		steps = append(steps,
+			step{e.at, begin},
+			step{e.at + e.length*9/10, c.noteProblems},
+			step{e.at + e.length, end})
+	}
+	slices.SortStableFunc(steps, func(a, b step) int { return cmp.Compare(a.at, b.at) })
+
+	began := time.Now()
+	for _, s := range steps {
+		time.Sleep(time.Until(began.Add(s.at)))
+		s.do()
+	}
+}
+
+func (c *cluster) stepsOf(e event) (begin, end func()) {
+	nothing := func() {}
+	restart := func() { c.restart(e.machine) }
+
+	switch e.kind {
+	case stall:
+		return func() { c.stallDisk(e.machine, e.length) }, nothing
+
+	case stallOfAll:
+		return func() {
+			for member := range c.Len() {
+				c.stallDisk(member, e.length)
+			}
+		}, nothing
+
+	case crash:
+		return func() { c.kill(e.machine) }, restart
+
+	case fullDisk:
+		return func() { c.FillDisk(e.machine) }, func() { c.FreeDisk(e.machine) }
+
+	case isolation, cutLink:
+		return func() { c.cut(e) }, c.Heal
+
+	case shutdown:
+		return func() { c.shutDown(e.machine) }, restart
+
+	case join:
+		return func() {
+			c.ledger.call("join", func(int) error {
+				c.Add()
+				return nil
+			})
+		}, nothing
+	}
+	return func() { c.decommission(e.machine) }, nothing
+}
+
+func (c *cluster) cut(e event) {
+	switch isClient := e.machine >= c.members; {
+	case isClient && e.kind == isolation:
+		c.CutClient(c.nodeOf(e.machine))
+	case isClient:
+		c.CutClient(c.nodeOf(e.machine), c.bystander())
+	case e.kind == isolation:
+		c.Partition(e.machine)
+	default:
+		c.Cut(e.machine, c.bystander())
+	}
+}
+
+// shutDown stops a process as a deploy does. It gets no further requests, but its workers run until the node closes.
+func (c *cluster) shutDown(machine int) {
+	if p := c.process(machine); p != nil {
+		p.stopping.Store(true)
+	}
+
+	node := c.nodeOf(machine)
+	c.running.Go(func() {
+		ctx, cancel := context.WithTimeout(c.ctx, 5*time.Second)
+		defer cancel()
+		c.ledger.call("shutdown", func(int) error { return node.Shutdown(ctx) })
+	})
+}
+
+func (c *cluster) decommission(member int) {
+	operator := c.Node(c.bystander())
+	name := c.Node(member).Name()
+
+	c.running.Go(func() {
+		c.ledger.call("decommission", func(int) error {
+			d, err := operator.Decommission(c.ctx, name, stele.DecommissionOptions{WhenPossible: true})
+			if err != nil {
+				return err
+			}
+			return d.Wait(c.ctx)
+		})
+	})
+}

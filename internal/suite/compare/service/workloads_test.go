@@ -1,0 +1,277 @@
+//go:build integration
+
+package service
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/topic/kv"
+	"github.com/stelelog/stele/topic/lease"
+	"github.com/stelelog/stele/topic/queue"
+)
+
+// workers is the number of queue workers, and also of transactors, in each process.
+const workers = 8
+
+// A workload is the use of one feature.
+type workload struct {
+	feature string
+	needs   string  // the feature whose writes it reads
+	chance  float64 // that a seed draws it
+	open    func(*process) (handler, error)
+
+	share        float64 // its requests, relative to other workloads; 0 if it only runs in the background
+	copies       float64 // the bytes that a request adds to the journal, in records
+	writes       float64 // a request's usual latency, in writes; 0 if it never has a deadline
+	serialWrites float64 // how long a request occupies one of the workers, in writes
+}
+
+var workloads = []workload{
+	{feature: "produce", chance: 0.6, open: producing("orders"), share: 1, copies: 1, writes: 1},
+	{feature: "reader", needs: "produce", chance: 0.5, open: reading},
+	{feature: "group", needs: "produce", chance: 0.5, open: consuming},
+	{feature: "produce-rarely", chance: 0.3, open: producing("metrics"), share: 0.2, copies: 1, writes: 1},
+	{feature: "produce-async", chance: 0.7, open: producingAsync, share: 0.2, copies: 1},
+	{feature: "enqueue", chance: 0.6, open: enqueuing, share: 0.4, copies: 0.1, serialWrites: 3},
+	{feature: "queue", needs: "enqueue", chance: 1, open: working},
+	{feature: "put", chance: 0.4, open: putting, share: 1, copies: 1.3, writes: 1.5},
+	{feature: "get", needs: "put", chance: 0.7, open: getting, share: 0.5, writes: 1},
+	{feature: "transact", chance: 0.25, open: transacting, share: 0.4, copies: 2, writes: 2, serialWrites: 2},
+	{feature: "lease", chance: 0.4, open: leading, share: 0.3},
+}
+
+func (c *cluster) createTopics() {
+	// The order decides the placement, so it must be the same in every run.
+	for _, topic := range []stele.TopicSpec{
+		{Name: "orders", Config: stele.TopicConfig{Partitions: c.partitions}},
+		{Name: "jobs", Config: stele.TopicConfig{Partitions: c.partitions}},
+		{Name: "metrics", Config: stele.TopicConfig{Partitions: uint32(c.members), Replicas: c.metricsReplicas}},
+		{Name: "receipts"},
+		{Name: "dead"},
+	} {
+		_, err := c.Node(0).CreateTopic(c.ctx, topic.Name, topic.Config)
+		require.NoError(c.t, err)
+	}
+}
+
+// valueOf returns an incompressible value that begins with the ID of its request.
+func valueOf(id, bytes int) []byte {
+	value := binary.BigEndian.AppendUint64(make([]byte, 0, bytes), uint64(id))
+	for random := rand.NewPCG(1, uint64(id)); len(value)+8 <= bytes; {
+		value = binary.BigEndian.AppendUint64(value, random.Uint64())
+	}
+	return value
+}
+
+func idOf(value []byte) int { return int(binary.BigEndian.Uint64(value)) }
+
+// keyOf has few results, and storeConfig keeps little history, so that the size of a store's snapshot is in
+// proportion to the low rates of a run.
+func keyOf(id int) string { return fmt.Sprint("key-", id%20) }
+
+var storeConfig = kv.Config{HistoryBytes: 8 << 10}
+
+func (p *process) recordOf(id int) stele.Record {
+	return stele.Record{
+		Key:   []byte(keyOf(id)),
+		Value: valueOf(id, p.recordBytes),
+	}
+}
+
+func producing(topic string) func(*process) (handler, error) {
+	return func(p *process) (handler, error) {
+		return func(ctx context.Context, id int) error {
+			_, err := p.producer.Produce(ctx, topic, p.recordOf(id))
+			return err
+		}, nil
+	}
+}
+
+func enqueuing(p *process) (handler, error) {
+	return func(ctx context.Context, id int) error {
+		_, err := p.producer.Produce(ctx, "jobs", stele.Record{Value: valueOf(id, p.recordBytes/10)})
+		return err
+	}, nil
+}
+
+func producingAsync(p *process) (handler, error) {
+	return func(ctx context.Context, id int) error {
+		result := make(chan error, 1)
+		p.producer.ProduceAsync(ctx, "metrics", p.recordOf(id), func(_ stele.Position, err error) { result <- err })
+		return <-result
+	}, nil
+}
+
+// reading reads all orders in every process, as for a view in memory.
+func reading(p *process) (handler, error) {
+	reader, err := p.node.NewTopicReader(p.ctx, stele.TopicReaderConfig{Topics: []string{"orders"}})
+	if err != nil {
+		return nil, err
+	}
+
+	p.inBackground("reader", func() error {
+		for record, err := range reader.Records(p.ctx) {
+			if err != nil {
+				return err
+			}
+			_ = p.ledger.deliver(delivery{"reader", p.machine, idOf(record.Value)}, func() error { return nil })
+		}
+		return nil
+	})
+	return nil, nil
+}
+
+// confirm is the work of a handler. Nothing in it can fail, except Stele.
+func (p *process) confirm(ctx context.Context, id int) error {
+	_, err := p.producer.Produce(ctx, "receipts", stele.Record{Value: valueOf(id, 8)})
+	return err
+}
+
+func consuming(p *process) (handler, error) {
+	consumer, err := p.node.NewConsumer(p.ctx, stele.ConsumerConfig{
+		Group:       "billing",
+		Topics:      []string{"orders"},
+		DeadLetter:  "dead",
+		MaxAttempts: p.maxAttempts,
+	})
+	if err != nil {
+		return nil, err
+	}
+
+	// A consumer handles one record at a time, so it keeps up only if few of them need a write.
+	orders := p.workloads[slices.IndexFunc(p.workloads, func(w workload) bool { return w.feature == "produce" })]
+	every := int(math.Ceil(p.rate(orders) * p.usualLatency().Seconds() / 0.3))
+
+	p.inBackground("group", func() error {
+		return consumer.Run(p.ctx, func(ctx context.Context, record stele.ConsumerRecord) error {
+			id := idOf(record.Value)
+			return p.ledger.deliver(delivery{"group", anyMachine, id}, func() error {
+				if id%every != 0 {
+					return nil
+				}
+				return p.confirm(ctx, id)
+			})
+		})
+	})
+	return nil, nil
+}
+
+func working(p *process) (handler, error) {
+	jobs, err := p.node.EnsureQueue(p.ctx, "jobs", "workers", stele.QueueConfig{
+		DeadLetter:  "dead",
+		MaxAttempts: p.maxAttempts,
+		Visibility:  8 * time.Second, // so that the jobs of a crashed process return within the run
+	})
+	if err != nil {
+		return nil, err
+	}
+
+	p.inBackground("queue", func() error {
+		return jobs.Work(p.ctx, queue.WorkConfig{Workers: workers}, func(ctx context.Context, job stele.QueueMessage) error {
+			id := idOf(job.Value)
+			return p.ledger.deliver(delivery{"queue", anyMachine, id}, func() error { return p.confirm(ctx, id) })
+		})
+	})
+	return nil, nil
+}
+
+func (c *cluster) countDeadLetters() {
+	ctx, cancel := context.WithTimeout(c.ctx, time.Minute)
+	defer cancel()
+
+	reader, err := c.Node(c.bystander()).NewTopicReader(ctx, stele.TopicReaderConfig{
+		Topics:    []string{"dead"},
+		StopAtEnd: true,
+	})
+	require.NoError(c.t, err)
+	defer reader.Close()
+
+	for letter, err := range reader.Records(ctx) {
+		require.NoError(c.t, err)
+		c.ledger.deadLetter(idOf(letter.Value))
+	}
+}
+
+func putting(p *process) (handler, error) {
+	store, err := kv.Open(p.ctx, p.node, "keys", storeConfig)
+	return func(ctx context.Context, id int) error {
+		_, err := store.Put(ctx, keyOf(id), valueOf(id, p.recordBytes))
+		return err
+	}, err
+}
+
+func getting(p *process) (handler, error) {
+	store, err := kv.Open(p.ctx, p.node, "keys", storeConfig)
+	return func(ctx context.Context, id int) error {
+		if _, err := store.Get(ctx, keyOf(id)); !errors.Is(err, kv.ErrNotFound) {
+			return err
+		}
+		return nil
+	}, err
+}
+
+func transacting(p *process) (handler, error) {
+	idle := make(chan *stele.Transactor, workers)
+	for range workers {
+		transactor, err := p.node.NewTransactor(p.ctx, stele.TransactorConfig{})
+		if err != nil {
+			return nil, err
+		}
+		idle <- transactor
+	}
+
+	return func(ctx context.Context, id int) error {
+		var transactor *stele.Transactor
+		select {
+		case transactor = <-idle:
+			defer func() { idle <- transactor }()
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+
+		tx := transactor.Begin()
+		defer tx.Abort()
+		if err := tx.Produce(ctx, "receipts", p.recordOf(id)); err != nil {
+			return err
+		}
+		return tx.Commit(ctx)
+	}, nil
+}
+
+// leading elects one process. A request succeeds if any process has the lease.
+func leading(p *process) (handler, error) {
+	leases, err := lease.Open(p.ctx, p.node, "locks", lease.Config{})
+	if err != nil {
+		return nil, err
+	}
+
+	p.inBackground("lease", func() error {
+		return leases.Run(p.ctx, "leader", lease.Options{}, func(ctx context.Context, _ lease.Token) error {
+			p.holders.Add(1)
+			defer p.holders.Add(-1)
+
+			<-ctx.Done()
+			if p.serves() {
+				p.ledger.add("lease", "lost", 1)
+			}
+			return ctx.Err()
+		})
+	})
+
+	return func(context.Context, int) error {
+		if p.holders.Load() == 0 {
+			return errors.New("no process has the lease")
+		}
+		return nil
+	}, nil
+}
