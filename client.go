@@ -70,6 +70,8 @@ type ClientConfig struct {
 
 	// CallTimeout limits one request to a member. Default 10 s.
 	CallTimeout time.Duration
+	// NoShedding turns off the shedding of this client's writes under overload, as Config.NoShedding does.
+	NoShedding bool
 	// MemoryBytes sizes the buffers of producers, readers and the transport, which are
 	// allocated as needed. Default 512 MiB.
 	MemoryBytes int64
@@ -100,6 +102,7 @@ func (c *ClientConfig) config() (Config, error) {
 		Validate:      c.Validate,
 		Metrics:       c.Metrics,
 		CallTimeout:   c.CallTimeout,
+		NoShedding:    c.NoShedding,
 		MemoryBytes:   c.MemoryBytes,
 		MemoryPercent: c.MemoryPercent,
 		DeleteGrace:   c.DeleteGrace,
@@ -270,6 +273,7 @@ func (n *Node) connect(ctx context.Context) (err error) {
 		Clock:           n.clock,
 		Problems:        n.problems,
 		CallTimeout:     n.cfg.CallTimeout,
+		NoShedding:      n.cfg.NoShedding,
 		Logger:          n.log.Named("topic"),
 		Trace:           n.cfg.Trace,
 		Propagator:      n.cfg.Propagator,

@@ -235,6 +235,11 @@ type Config struct {
 	// A node that has not responded for half of it, and at least 5 s, counts as silent. Requests to it
 	// then end within 2 s, and go to other nodes until it responds to a probe.
 	CallTimeout time.Duration
+	// NoShedding turns off load shedding for the writes that this node makes, for a program that limits
+	// its own load. No call is then held back in favor of newer ones, so under a lasting overload nearly
+	// all calls can miss their deadlines, with the outcome Unknown. The problem "overloaded" is still
+	// reported. Other members and clients have their own setting.
+	NoShedding bool
 
 	// MemoryBytes is the memory budget of the node. It sizes the replication
 	// buffers, which all partitions share, the send queues of the built-in

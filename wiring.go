@@ -431,6 +431,7 @@ func (n *Node) topicConfig(p *parts) topic.Config {
 
 		NoBalance:            n.cfg.NoRebalance,
 		NoHandBack:           n.cfg.NoLeaderRebalance,
+		NoShedding:           n.cfg.NoShedding,
 		TrustClock:           n.cfg.TrustClock,
 		DeleteGrace:          n.cfg.DeleteGrace,
 		EraseWithin:          n.cfg.EraseWithin,

@@ -75,6 +75,8 @@ type Config struct {
 	Clock clock.Clock
 	// TrustClock says that the time of day is right from the start; see stele.Config.
 	TrustClock bool
+	// NoShedding sends every write at once, even under overload; see stele.Config.
+	NoShedding bool
 	// Logger receives log messages. If nil, they are discarded.
 	Logger *zap.Logger
 

@@ -29,7 +29,7 @@ func (m *Manager) newProducers() *producer.Pool {
 		Trace:       m.trace,
 		Propagator:  m.propagator,
 		Problems:    c.Problems,
-		Overload:    overload.NewMonitor(c.Problems),
+		Overload:    overload.NewMonitor(c.Problems, c.NoShedding),
 		Stats:       &m.stats.Stats,
 		Builders:    &m.builders,
 		Admit:       m.admission(),

@@ -53,9 +53,17 @@ type cluster struct {
 	diskRate  atomic.Int64 // of each member, in bytes per second; 0 is unlimited
 	syncTime  atomic.Int64 // the nanoseconds that each sync of a journal or spool takes on top of diskRate
 	lazyDisks atomic.Bool  // see disk
+
+	// syncDelay, if set, returns a further time for each such sync of a member.
+	syncDelay atomic.Pointer[func(member string) time.Duration]
 }
 
 func start(t *testing.T, caller string, partitions uint32, memory int64) *cluster {
+	return startWith(t, caller, partitions, memory, false)
+}
+
+// startWith is like start, and sets NoShedding on the caller.
+func startWith(t *testing.T, caller string, partitions uint32, memory int64, noShedding bool) *cluster {
 	c := &cluster{
 		Fixture: feature.On(t, nil),
 		caller:  caller,
@@ -65,12 +73,13 @@ func start(t *testing.T, caller string, partitions uint32, memory int64) *cluste
 		cfg.JournalBytes = 0
 		cfg.SegmentBytes = 0
 		cfg.MemoryBytes = memory
+		cfg.NoShedding = noShedding && caller == member
 		cfg.Logger = zaptest.NewLogger(t, zaptest.Level(zap.WarnLevel))
 	}, c.slowDisk())
 
 	c.Create(orders, stele.TopicConfig{Partitions: partitions})
 	if caller == client {
-		c.Use(c.Connect())
+		c.Use(c.Connect(func(cfg *stele.ClientConfig) { cfg.NoShedding = noShedding }))
 	}
 	return c
 }
@@ -97,6 +106,7 @@ func (c *cluster) slowDisk() func(*stele.Config) {
 	return func(cfg *stele.Config) {
 		d := &disk{
 			cluster: c,
+			member:  cfg.Name,
 			done:    map[string]time.Time{},
 			dirty:   map[string]int64{},
 		}
@@ -108,6 +118,7 @@ func (c *cluster) slowDisk() func(*stele.Config) {
 // and in order, as with direct I/O. A lazy disk keeps them in the page cache until the sync.
 type disk struct {
 	*cluster
+	member string
 
 	mu    sync.Mutex
 	dirty map[string]int64     // by path: the bytes in the page cache
@@ -124,6 +135,9 @@ func (d *disk) operate(op simfs.Op) error {
 
 	if op.Kind == simfs.OpSync && (strings.Contains(op.Path, "/journal/") || strings.Contains(op.Path, "/ingress/")) {
 		time.Sleep(time.Duration(d.syncTime.Load()))
+		if delay := d.syncDelay.Load(); delay != nil {
+			time.Sleep((*delay)(d.member))
+		}
 	}
 
 	d.mu.Lock()

@@ -91,9 +91,11 @@ func recordPairs(c *cluster) writer {
 }
 
 // recordsOfManyClients spreads the calls over processes that know nothing of each other.
-func recordsOfManyClients(c *cluster) writer {
+func recordsOfManyClients(c *cluster) writer { return recordsOfClients(c, 10) }
+
+func recordsOfClients(c *cluster, clients int) writer {
 	var producers []*stele.Producer
-	for range 10 {
+	for range clients {
 		producers = append(producers, c.producer(c.Connect(), stele.ProducerConfig{}))
 	}
 	return writer{

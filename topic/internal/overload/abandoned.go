@@ -12,8 +12,15 @@ import (
 // Under overload, some calls are not shed, but abandoned: their callers give up. That happens to calls that pass no
 // Limiter, and to all calls if even one at a time is too slow. The Monitor lists that too.
 
-// countFor is the time after which the counts of abandoned and successful calls start again.
-const countFor = 5 * time.Second
+const (
+	// countFor is the time after which the counts of abandoned and successful calls start again.
+	countFor = 5 * time.Second
+
+	// Some callers give up on any service. Overload takes at least fewestAbandoned calls, and at least one for
+	// every successesPerAbandoned successful calls.
+	fewestAbandoned       = 10
+	successesPerAbandoned = 4
+)
 
 // callCounts counts a node's calls for countFor after a call was abandoned.
 type callCounts struct {

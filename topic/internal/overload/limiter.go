@@ -1,11 +1,9 @@
 package overload
 
 import (
-	"container/list"
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -37,7 +35,7 @@ type class struct {
 
 	mu          sync.Mutex
 	rule        rule
-	waiting     list.List // of *waiter, the newest first; each is a blocked caller
+	waiting     line
 	lastSuccess time.Time
 	lastLate    error // of the last call that missed its deadline
 }
@@ -63,13 +61,6 @@ func (l *Limiter) classOf(timed bool) *class {
 	return &l.untimed
 }
 
-type waiter struct {
-	arrived  time.Time
-	timeout  time.Duration
-	maxWait  time.Duration // of its rule, on arrival
-	admitted chan Ticket   // receives once
-}
-
 // A Ticket stands for an admitted call. The methods of the zero Ticket do nothing.
 type Ticket struct {
 	class   *class
@@ -81,19 +72,33 @@ type Ticket struct {
 // never waits if its ctx is nil, cannot end or has ended. If ctx has no deadline, the wait is bounded.
 //
 // If ctx ends during the wait, the error matches ctx.Err() and has the outcome Retry.
-func (l *Limiter) Admit(ctx context.Context) (Ticket, error) { return l.AdmitUntil(ctx, nil) }
+func (l *Limiter) Admit(ctx context.Context) (Ticket, error) { return l.admit(ctx, "", nil) }
 
 // AdmitUntil is like Admit, but also admits the call once closed is closed, as it does when its life ends.
 func (l *Limiter) AdmitUntil(ctx context.Context, closed <-chan struct{}) (Ticket, error) {
+	return l.admit(ctx, "", closed)
+}
+
+// AdmitInTurn is like Admit for a Limiter that several topics share. The waiting calls of the topics take turns.
+func (l *Limiter) AdmitInTurn(ctx context.Context, topic string) (Ticket, error) {
+	return l.admit(ctx, topic, nil)
+}
+
+// timeoutOf returns the time that ctx has left, or noTimeout.
+func timeoutOf(ctx context.Context, now time.Time) time.Duration {
+	if deadline, ok := ctx.Deadline(); ok {
+		return min(deadline.Sub(now), noTimeout-1)
+	}
+	return noTimeout
+}
+
+func (l *Limiter) admit(ctx context.Context, topic string, closed <-chan struct{}) (Ticket, error) {
 	if l == nil || ctx == nil || ctx.Done() == nil || ctx.Err() != nil {
 		return Ticket{}, nil
 	}
 
 	now := clock.System().Now()
-	timeout := noTimeout
-	if deadline, ok := ctx.Deadline(); ok {
-		timeout = min(deadline.Sub(now), noTimeout-1)
-	}
+	timeout := timeoutOf(ctx, now)
 	c := l.classOf(timeout != noTimeout)
 
 	c.mu.Lock()
@@ -104,15 +109,16 @@ func (l *Limiter) AdmitUntil(ctx context.Context, closed <-chan struct{}) (Ticke
 		return t, nil
 	}
 
-	c.rule.needed = now
-	place := c.waiting.PushFront(&waiter{
+	c.rule.holdBack(now)
+	w := &waiter{
 		arrived:  now,
 		timeout:  timeout,
 		maxWait:  c.rule.maxWait(),
 		admitted: make(chan Ticket, 1),
-	})
+	}
+	c.waiting.add(topic, w)
 	c.mu.Unlock()
-	return l.wait(ctx, closed, c, place)
+	return l.wait(ctx, closed, c, w)
 }
 
 // Limiting reports whether there may be a limit on calls with or without a deadline. It takes no lock.
@@ -130,7 +136,27 @@ func (l *Limiter) Usage(timed bool) float64 {
 	if c.rule.limit == 0 {
 		return 0
 	}
-	return float64(c.rule.limited) / math.Floor(c.rule.limit)
+	return float64(c.rule.limited) / float64(c.rule.places())
+}
+
+// Spares reports whether a call for part, which is one of the queues behind l, should pass the limit of l. That is so
+// if part is idle and was not slow lately, because the limit may be due to other queues alone.
+func (l *Limiter) Spares(ctx context.Context, part *Limiter) bool {
+	_, timed := ctx.Deadline()
+	if !l.Limiting(timed) {
+		return false
+	}
+	now := clock.System().Now()
+
+	own := part.classOf(timed)
+	own.mu.Lock()
+	latency, idle := own.rule.idleLatency(now)
+	own.mu.Unlock()
+
+	c := l.classOf(timed)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return idle && latency <= c.rule.target(call{timeout: timeoutOf(ctx, now)})
 }
 
 // Join counts a call that another Limiter has admitted. It does not wait.
@@ -146,12 +172,10 @@ func (l *Limiter) Join(other Ticket) Ticket {
 	return Ticket{c, c.rule.begin(other.call.admitted, other.call.timeout), other.arrived}
 }
 
-func (l *Limiter) wait(ctx context.Context, closed <-chan struct{}, c *class, place *list.Element) (Ticket, error) {
-	w := place.Value.(*waiter)
-
-	// A call without a deadline cannot rely on other calls to end its wait.
+func (l *Limiter) wait(ctx context.Context, closed <-chan struct{}, c *class, w *waiter) (Ticket, error) {
+	// A call that outlasts its wait cannot rely on other calls to end it.
 	var poll <-chan time.Time
-	if w.timeout == noTimeout {
+	if w.timeout > w.maxWait {
 		ticker := clock.System().NewTicker(onset)
 		defer ticker.Stop()
 		poll = ticker.C()
@@ -162,7 +186,7 @@ func (l *Limiter) wait(ctx context.Context, closed <-chan struct{}, c *class, pl
 		case t := <-w.admitted:
 			return t, nil
 		case <-poll:
-			c.reconsider(place)
+			c.reconsider(w)
 		case <-ctx.Done():
 		case <-closed:
 		case <-l.life.Done():
@@ -174,7 +198,7 @@ func (l *Limiter) wait(ctx context.Context, closed <-chan struct{}, c *class, pl
 	recently := w.arrived.Add(-clock.System().Now().Sub(w.arrived))
 
 	c.mu.Lock()
-	c.waiting.Remove(place)
+	c.waiting.remove(w)
 	working := c.lastSuccess.After(recently)
 	lastLate := c.lastLate
 	c.mu.Unlock()
@@ -204,7 +228,7 @@ func (l *Limiter) wait(ctx context.Context, closed <-chan struct{}, c *class, pl
 }
 
 // reconsider uses any room that the passing of time has made, and admits a waiter regardless once it is overdue.
-func (c *class) reconsider(place *list.Element) {
+func (c *class) reconsider(w *waiter) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
@@ -212,8 +236,8 @@ func (c *class) reconsider(place *list.Element) {
 	c.rule.relax(now)
 	c.admitWaitersLocked(now)
 
-	if w := place.Value.(*waiter); len(w.admitted) == 0 && now.Sub(w.arrived) >= w.maxWait {
-		c.waiting.Remove(place)
+	if len(w.admitted) == 0 && now.Sub(w.arrived) >= w.maxWait {
+		c.waiting.remove(w)
 		w.admitted <- Ticket{c, c.rule.beginUnlimited(now, w.timeout), w.arrived}
 	}
 }
@@ -272,6 +296,7 @@ func (t *Ticket) DoneAt(now time.Time, err error) {
 	case err == nil:
 		c.lastSuccess = now
 		c.rule.succeeded(t.call, now)
+	case c.limiter.monitor.noShedding: // only late calls start a limit
 	case err == errStuck:
 		c.rule.stuck(t.call)
 	case errors.Is(err, context.DeadlineExceeded) && waited >= t.call.timeout: // not a shorter timeout within the call
@@ -290,13 +315,7 @@ func (t *Ticket) DoneAt(now time.Time, err error) {
 
 // admitWaitersLocked fills the room under the limit.
 func (c *class) admitWaitersLocked(now time.Time) {
-	// The newest calls have the most time left. Concurrent calls have no order that this could break.
-	for c.waiting.Len() > 0 {
-		w := c.waiting.Front().Value.(*waiter)
-		if !c.rule.admits(w.timeout) || !c.rule.hasTime(w.timeout, now.Sub(w.arrived)) {
-			return
-		}
-		c.waiting.Remove(c.waiting.Front())
+	for w := c.waiting.next(&c.rule, now); w != nil; w = c.waiting.next(&c.rule, now) {
 		w.admitted <- Ticket{c, c.rule.begin(now, w.timeout), w.arrived}
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/problem"
@@ -43,7 +44,7 @@ func run(t *testing.T, test func(*testing.T, *server)) {
 			problems: problem.NewList("a"),
 			distance: 20 * time.Millisecond,
 		}
-		s.Limiter = NewMonitor(s.problems).NewLimiter(t.Context(), "the server")
+		s.Limiter = NewMonitor(s.problems, false).NewLimiter(t.Context(), "the server")
 		defer s.calls.Wait()
 		test(t, s)
 	})
@@ -108,12 +109,17 @@ func (s *server) admit(t *testing.T, timeout time.Duration) Ticket {
 	return ticket
 }
 
-// cancelTwoCalls starts a limit within a second, unless a call succeeds meanwhile.
-func (s *server) cancelTwoCalls(t *testing.T, timeout time.Duration) {
-	for _, patience := range []time.Duration{500 * time.Millisecond, 800 * time.Millisecond} {
+// cancelCalls starts a limit, with callers that give up after 800 ms.
+func (s *server) cancelCalls(t *testing.T, timeout time.Duration) {
+	for range 2 * fewestLate {
 		ticket := s.admit(t, timeout)
-		time.AfterFunc(patience, func() { ticket.Done(context.Canceled) })
+		time.Sleep(800 * time.Millisecond)
+		ticket.Done(context.Canceled)
+		if s.Limiting(true) {
+			return
+		}
 	}
+	t.Fatal("no limit has started")
 }
 
 // A tally counts the results of calls, once they have ended.
@@ -216,8 +222,8 @@ func TestADelayThatTheDeadlineOutlastsFailsNothing(t *testing.T) {
 func TestCallersThatCancelDuringAnElectionFailNoOther(t *testing.T) {
 	const timeout = 10 * time.Second
 	run(t, func(t *testing.T, s *server) {
-		s.downTill = time.Now().Add(3 * time.Second)
-		s.cancelTwoCalls(t, timeout)
+		s.cancelCalls(t, timeout)
+		s.downTill = time.Now().Add(2 * time.Second)
 
 		s.requireNoFailure(t, s.offer(capacity/2, 2*timeout, timeout))
 	})
@@ -228,8 +234,7 @@ func TestALimitFromCancellationsIsLiftedBeforeDistantDeadlines(t *testing.T) {
 	run(t, func(t *testing.T, s *server) {
 		require.NoError(t, s.call(timeout))
 		s.distance = 400 * time.Millisecond // more than the target of the callers that cancel
-		s.downTill = time.Now().Add(time.Second)
-		s.cancelTwoCalls(t, timeout)
+		s.cancelCalls(t, timeout)
 
 		s.requireNoFailure(t, s.offer(capacity/2, 2*timeout, timeout))
 	})
@@ -239,17 +244,17 @@ func TestALongCallKeepsNoOtherWaiting(t *testing.T) {
 	const timeout = 5 * time.Second
 	run(t, func(t *testing.T, s *server) {
 		defer s.admit(t, time.Minute).Discard()
-		s.downTill = time.Now().Add(3500 * time.Millisecond)
-		s.cancelTwoCalls(t, timeout)
+		s.cancelCalls(t, timeout)
+		s.downTill = time.Now().Add(2500 * time.Millisecond)
 
-		time.Sleep(time.Second)
 		s.requireNoFailure(t, s.offer(200, 100*time.Millisecond, timeout))
 	})
 }
 
 func TestAnImpatientCallerLimitsNoOther(t *testing.T) {
 	run(t, func(t *testing.T, s *server) {
-		s.offer(capacity, time.Second, 10*time.Millisecond)
+		s.offer(capacity, 3*time.Second, 10*time.Millisecond)
+		require.True(t, s.Limiting(true))
 
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
@@ -258,6 +263,62 @@ func TestAnImpatientCallerLimitsNoOther(t *testing.T) {
 			require.NoError(t, err)
 			defer ticket.Discard()
 		}
+	})
+}
+
+func TestOneCanceledCallWithALongDeadlineHoldsBackNoOther(t *testing.T) {
+	run(t, func(t *testing.T, s *server) {
+		s.calls.Go(func() { s.offer(3*capacity, 8*time.Second, time.Second) })
+
+		// It is canceled during the collapse.
+		time.Sleep(time.Second)
+		canceled := s.admit(t, time.Minute)
+		time.Sleep(1500 * time.Millisecond)
+		canceled.Done(context.Canceled)
+
+		time.Sleep(3 * time.Second)
+		require.True(t, s.Limiting(true))
+
+		began := time.Now()
+		for range 100 {
+			defer s.admit(t, time.Minute).Discard()
+		}
+		require.Zero(t, time.Since(began))
+	})
+}
+
+func TestTopicsTakeTurns(t *testing.T) {
+	run(t, func(t *testing.T, s *server) {
+		s.calls.Go(func() { s.offer(3*capacity, 15*time.Second, time.Second) })
+		time.Sleep(5 * time.Second)
+
+		for range 200 {
+			s.calls.Go(func() {
+				ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+				defer cancel()
+				deadline, _ := ctx.Deadline()
+
+				ticket, err := s.AdmitInTurn(ctx, "quiet")
+				if assert.NoError(t, err) {
+					ticket.Done(s.serve(ctx, deadline))
+				}
+			})
+			time.Sleep(43 * time.Millisecond)
+		}
+		require.Positive(t, s.monitor.Shed())
+	})
+}
+
+func TestWithNoSheddingOverloadIsOnlyListed(t *testing.T) {
+	run(t, func(t *testing.T, s *server) {
+		s.Limiter = NewMonitor(s.problems, true).NewLimiter(t.Context(), "the server")
+		s.distance = 2 * time.Second
+		for range 80 {
+			s.NoteAvailable()
+			s.offer(10, time.Second, time.Second)
+			require.False(t, s.Limiting(true))
+		}
+		require.Len(t, s.problems.Own(), 1)
 	})
 }
 

@@ -2,13 +2,13 @@
 //
 // Every queue on the way to a disk serves its oldest call first. Under overload, each call therefore waits until its
 // deadline has nearly passed, and is then stored just too late. A [Limiter] stands before those queues. It does
-// nothing until calls keep missing their deadlines. From then on it admits only as many calls at a time as finish
+// nothing until most calls miss their deadlines. From then on it admits only as many calls at a time as finish
 // well within their deadlines, and the newest first. The other calls wait, and are shed when their deadlines pass.
 //
 // No call fails before its context ends, so a burst or an election that the deadline outlasts fails nothing, and a
 // caller that retries at once adds little load. A shed call has not begun, so it has no effect.
 //
-// A call without a deadline is limited likewise once many callers give up, as the clients of HTTP handlers do. If
+// A call without a deadline is limited likewise once most callers give up, as the clients of HTTP handlers do. If
 // its own caller outlasts those, it begins regardless, so it is delayed but never refused.
 //
 // Only independent calls of the host pass a Limiter. Calls that have an order, and the library's own writes such as
@@ -16,6 +16,7 @@
 //
 //	rule.go       when to limit, and to how many calls; no clock and no lock
 //	limiter.go    the calls that wait
+//	line.go       the order in which they are admitted
 //	set.go        limiters that are looked up for each call
 //	abandoned.go  overload in which no call is shed
 //	name.go       what errors call a partition or a store
@@ -36,6 +37,8 @@ const lapse = 15 * time.Second
 // A Monitor counts the calls that a node has shed, and lists lasting overload as a problem. It is safe for
 // concurrent use.
 type Monitor struct {
+	noShedding bool
+
 	subject problem.Subject
 	tracker *problem.Tracker
 	shed    atomic.Uint64
@@ -45,10 +48,12 @@ type Monitor struct {
 	facts problem.Progress
 }
 
-// NewMonitor returns the Monitor of a node. problems may be nil.
-func NewMonitor(problems *problem.List) *Monitor {
+// NewMonitor returns the Monitor of a node. problems may be nil. With noShedding, its limiters admit every call at
+// once, and only count the calls that are abandoned.
+func NewMonitor(problems *problem.List, noShedding bool) *Monitor {
 	return &Monitor{
-		subject: problem.Subject{Node: problems.Node()},
+		noShedding: noShedding,
+		subject:    problem.Subject{Node: problems.Node()},
 		tracker: problems.TrackBy(problem.Rule{
 			Failing: problem.Overloaded,
 			Lapse:   lapse,

@@ -5,24 +5,43 @@ import (
 	"time"
 )
 
+// The rule's first duty is to do no harm: with capacity to spare, as many calls must succeed as without it. Late calls
+// alone prove nothing, because syncs vary and deadlines may be tight. Neither do slow calls, because with group commit
+// the latency hardly depends on the load until the disk is saturated. So the rule has four parts:
+//
+//   - A limit starts only after a collapse, in which most calls are late for some time.
+//   - It starts so low that the queues drain. The first calls then show the latency without queues.
+//   - It moves towards the load at which calls take their target time, which leaves room for that latency.
+//   - It ends when no call has had to wait for some time.
+//
+// model_test.go compares the rule with having no limit. These rules lost there:
+//
+//   - Aim at a latency that was measured before the collapse, or only once. If the disks then become slower, the
+//     rule sheds calls for ever.
+//   - Always aim at maxShare. A checkpoint then makes all admitted calls late, and exempt calls wait as long.
+//   - Cut when calls are late and raise otherwise, as TCP does. Tight deadlines then look like overload.
+
 const (
-	// onset is how long calls must keep missing their deadlines before they are limited.
-	onset = 250 * time.Millisecond
-	// queueShare is the part of its spare time that an admitted call should spend in queues.
-	queueShare = 0.35
-	// firstCut is the factor of overload that the first limit assumes. A limit that is too low is corrected
-	// sooner than one that is too high, because its calls are fast.
-	firstCut = 5
-	// futileTimeouts is how many times the callers' patience may pass before a limit that shortens no call is lifted.
-	futileTimeouts = 5
+	// In a collapse, late calls outnumber successful ones by fewestLate. It must last for onset, and for shortestCollapse
+	// from the arrival of its first call, because one slow sync fails many calls that have little time.
+	fewestLate       = 4
+	onset            = 250 * time.Millisecond
+	shortestCollapse = 2250 * time.Millisecond
+
+	// An admitted call should take between minShare and maxShare of its time. Within those bounds it may take spread
+	// times as long as the fastest call, because a disk with group commit needs that long to get near its capacity.
+	minShare = 0.35
+	maxShare = 0.9
+	spread   = 8
+
+	// drainFactor divides the calls in progress, so that the queues drain. A limit that is too low is corrected sooner
+	// than one that is too high, because its calls are fast.
+	drainFactor = 48
+	// probeInterval is how often the queues are drained again, to measure the latency without them.
+	probeInterval = 8 * time.Second
 
 	// noTimeout is the timeout of a call without a deadline. It leaves room for margins.
 	noTimeout time.Duration = math.MaxInt64 / 4
-
-	// Some callers give up on any service. Overload takes at least fewestAbandoned calls, and at least one for
-	// every successesPerAbandoned successful calls.
-	fewestAbandoned       = 10
-	successesPerAbandoned = 4
 )
 
 // A call is what the rule knows of an admitted call.
@@ -33,44 +52,88 @@ type call struct {
 	load     int           // the limited calls in progress at its admission, itself included; 0 if it is not limited
 }
 
-// A rule decides how many calls may be in progress. The zero value limits nothing.
-type rule struct {
-	limit    float64       // 0 while there is none
-	timeout  time.Duration // the longest that a late call has had; calls with more time are not limited
-	patience time.Duration // the longest that a late call's caller has waited; below timeout if callers cancel
-	active   int           // calls in progress
-	limited  int           // those of them that count against the limit
+// A robustMax is a maximum that ignores a few outliers. It holds the largest values, in descending order.
+type robustMax [fewestLate]time.Duration
 
-	abandoned int // the successes that it takes to outweigh the recently canceled calls without a deadline
-
-	fastest time.Duration // of all successful calls, which is the latency without queues
-	latest  time.Duration // of the last successful call
-
-	newestLimited       time.Time // the latest admission of a call that counts against the limit
-	newestSuccess       time.Time // the latest admission of a call that has succeeded
-	firstLate, lastLate time.Time // of the current series of late calls
-	needed              time.Time // when a call last waited or was late
-	justified           time.Time // when a call last met its target or was late
+func (m *robustMax) add(d time.Duration) {
+	for i := range m {
+		if d > m[i] {
+			m[i], d = d, m[i]
+		}
+	}
 }
 
-// applies reports whether a call with a timeout is limited. The timeouts of an impatient caller say nothing about
-// callers with more time. The margin covers calls that have used different parts of equal timeouts.
+func (m *robustMax) value() time.Duration { return m[len(m)-1] }
+
+// withMargin covers calls that have used different parts of equal timeouts.
+func withMargin(d time.Duration) time.Duration { return d + d/8 }
+
+// A collapse describes the current series of late calls.
+type collapse struct {
+	began, lastLate time.Time
+	excess          int // late calls that no success has outweighed
+
+	timeout  robustMax     // of the late calls; calls with more time are not limited
+	patience robustMax     // how long their callers have waited; below timeout if callers cancel
+	typical  time.Duration // the moving average of those waits
+}
+
+// A rule decides how many calls may be in progress. The zero value limits nothing.
+type rule struct {
+	collapse
+
+	limit     float64 // 0 while there is none
+	slowStart bool    // no call has met a queue since the queues were drained
+	probing   bool    // the queues are draining, and only a fraction of the limit is used
+	active    int     // calls in progress
+	limited   int     // those of them that count against the limit
+
+	fastest time.Duration    // of the successful calls since the queues were drained; 0 if there is none
+	latest  time.Duration    // of the last successful call
+	recent  [2]time.Duration // of the last two calls, whether successful or late
+
+	started       time.Time // when the limit began
+	drained       time.Time // when the limit or its last probe began
+	needed        time.Time // when a call last had to wait
+	ended         time.Time // when a call last succeeded or was late
+	newestLimited time.Time // the latest admission of a call that counts against the limit
+	newestSuccess time.Time // the latest admission of a call that has succeeded
+}
+
+// applies reports whether a call with a timeout is limited. The timeouts of impatient callers say nothing about
+// callers with more time.
 func (r *rule) applies(timeout time.Duration) bool {
-	return r.limit > 0 && timeout <= r.timeout+r.timeout/8
+	return r.limit > 0 && timeout <= withMargin(r.timeout.value())
+}
+
+// places returns how many limited calls may be in progress now.
+func (r *rule) places() int {
+	if r.probing {
+		return max(int(r.limit/drainFactor), 1)
+	}
+	return int(r.limit)
 }
 
 // admits reports whether a call with a timeout may begin.
 func (r *rule) admits(timeout time.Duration) bool {
-	return !r.applies(timeout) || r.limited < int(r.limit)
+	return !r.applies(timeout) || r.limited < r.places()
 }
 
-// maxWait returns the longest that a call waits for its admission. A call without a deadline then begins
+// maxWait returns the longest that a call waits for its admission. A call that has time left then begins
 // regardless, because its caller has proved more patient than those who have given up.
-func (r *rule) maxWait() time.Duration {
-	if r.timeout == noTimeout {
-		return r.patience + r.patience/8
+func (r *rule) maxWait() time.Duration { return withMargin(r.patience.value()) }
+
+// holdBack accounts for a call that has to wait, and starts a probe if one is due.
+func (r *rule) holdBack(now time.Time) {
+	r.needed = now
+
+	// Probes follow the time of day, so that all senders drain the queues that they share at once.
+	due := now.Truncate(probeInterval).Sub(r.drained) > r.typical
+	// A probe can only harm while the target is as high as it gets.
+	if due && spread*r.fastest < r.typical {
+		r.probing = true
+		r.drained = now
 	}
-	return r.timeout
 }
 
 // hasTime reports whether a call that has waited can still be expected to succeed.
@@ -82,9 +145,9 @@ func (r *rule) hasTime(timeout, waited time.Duration) bool {
 
 	left := timeout - waited
 
-	// Its caller probably gives up when the others did, unless it has already waited longer than any of them.
-	if waited <= r.patience {
-		left = min(left, r.patience-waited)
+	// Its caller probably gives up when the others did, unless it has already waited longer than they.
+	if patience := r.patience.value(); waited <= patience {
+		left = min(left, patience-waited)
 	}
 	return left > r.latest+r.latest/2
 }
@@ -117,30 +180,61 @@ func (r *rule) end(c call) {
 	}
 }
 
+// noteLatency remembers the latency of a call that has succeeded or was late.
+func (r *rule) noteLatency(now time.Time, took time.Duration) {
+	r.recent = [2]time.Duration{took, r.recent[0]}
+	r.ended = now
+}
+
+// idleLatency returns the latency that a lone call can hope for, or 0 if no call has ended lately. It returns false
+// if calls are in progress.
+func (r *rule) idleLatency(now time.Time) (time.Duration, bool) {
+	if now.Sub(r.ended) > probeInterval {
+		return 0, r.active == 0
+	}
+	return min(r.recent[0], r.recent[1]), r.active == 0
+}
+
 // succeeded accounts for a call that finished in time.
 func (r *rule) succeeded(c call, now time.Time) {
-	r.abandoned = max(r.abandoned-1, 0)
+	r.excess = max(r.excess-1, 0)
 	r.latest = max(now.Sub(c.admitted), 1)
-	took := max(r.latest-c.ownTime, 1)
-	if r.fastest == 0 || took < r.fastest {
-		r.fastest = took
-	}
+	r.noteLatency(now, r.latest)
 	if c.admitted.After(r.newestSuccess) {
 		r.newestSuccess = c.admitted
 	}
-	if c.load == 0 || r.limit == 0 {
+	if r.limit == 0 {
 		return
 	}
 
-	target := r.target(c)
-	r.adjust(c, took, target)
-
-	// If calls stay slow although the limit keeps falling, they are not slow because of this load.
-	if took <= target {
-		r.justified = now
-	} else if now.Sub(r.justified) > futileTimeouts*r.patience {
-		r.limit = 0
+	took := max(r.latest-c.ownTime, 1)
+	if r.endsProbe(c) {
+		r.probing = false
+		r.slowStart = true
+		r.fastest = 0
 	}
+	if r.fastest == 0 || took < r.fastest {
+		r.fastest = took
+	}
+
+	switch {
+	case c.load > 0:
+		r.adjust(c, took, r.target(c))
+	case c.admitted.Before(r.started) && r.excess == 0:
+		// Calls succeed under the old load after all, so the collapse was only a stall.
+		r.limit++
+	}
+}
+
+// endsProbe reports whether a call has met the drained queues.
+func (r *rule) endsProbe(c call) bool {
+	if !r.probing || c.load == 0 {
+		return false
+	}
+
+	// Calls that other limiters admit can keep the load up, so the time is bounded too.
+	after := c.admitted.Sub(r.drained)
+	return (after >= 0 && c.load <= r.places()) || after > r.typical
 }
 
 // late accounts for a call that missed its deadline, or that its caller canceled after waiting for some time.
@@ -150,35 +244,52 @@ func (r *rule) late(c call, now time.Time, waited time.Duration) {
 	if r.newestSuccess.Sub(c.admitted) > took/2 {
 		return
 	}
+	r.noteLatency(now, waited)
 
-	// A deadline says how long a caller will wait. Without one, only many cancellations show that.
-	if c.timeout == noTimeout {
-		const many = fewestAbandoned * successesPerAbandoned
-		r.abandoned = min(r.abandoned+successesPerAbandoned, 2*many)
-		if r.abandoned < many {
-			return
+	if r.limit == 0 && (r.excess == 0 || now.Sub(r.lastLate) > max(waited, onset)) {
+		r.collapse = collapse{
+			began:   now,
+			typical: waited,
 		}
 	}
-
-	if r.limit == 0 && now.Sub(r.lastLate) > max(waited, onset) {
-		r.firstLate = now
-		r.timeout = 0
-		r.patience = 0
-	}
 	r.lastLate = now
-	r.needed = now
-	r.justified = now
-	r.timeout = max(r.timeout, c.timeout)
-	r.patience = max(r.patience, waited)
+	r.excess++
 
-	switch {
-	case r.limit == 0 && now.Sub(r.firstLate) >= onset:
-		// The calls in progress are those that arrived within one timeout.
-		share := min(float64(r.target(c))/float64(max(waited, 1)), 1)
-		r.limit = max(float64(r.active)*share/firstCut, 1)
-	case r.limit > 0 && c.load > 0:
+	// Some calls are late on any cluster, so they change no limit, nor the calls to which it applies.
+	collapsed := r.excess >= fewestLate
+	if collapsed || r.limit == 0 {
+		r.timeout.add(c.timeout)
+		r.patience.add(waited)
+	}
+	if !collapsed {
+		return
+	}
+	r.typical += (waited - r.typical) / 8
+
+	if r.limit == 0 {
+		if now.Sub(r.began) >= max(onset, shortestCollapse-r.patience.value()) {
+			r.start(now)
+		}
+		return
+	}
+
+	// However long a stall lasts, a few successes show that it is over.
+	r.excess = min(r.excess, 2*fewestLate)
+	if c.load > 0 {
 		r.adjust(c, waited, min(r.target(c), waited/2))
 	}
+}
+
+// start sets the first limit.
+func (r *rule) start(now time.Time) {
+	r.limit = max(float64(r.active)/drainFactor, 1)
+	r.slowStart = true
+	r.probing = false
+	r.excess = min(r.excess, 2*fewestLate)
+	r.fastest = 0
+	r.started = now
+	r.drained = now
+	r.needed = now
 }
 
 // stuck accounts for a call that spent its time outside the queues. Such calls must not fill the limit, above all
@@ -191,16 +302,44 @@ func (r *rule) stuck(c call) {
 
 // target returns how long a limited call should take, without its own time.
 func (r *rule) target(c call) time.Duration {
-	return r.fastest + time.Duration(queueShare*float64(max(min(c.timeout, r.patience)-c.ownTime-r.fastest, 0)))
+	expected, longest := c.timeout, c.timeout
+
+	// Its caller probably gives up first. The late callers are the less patient ones, so it may have more time than they.
+	if c.timeout > r.maxWait() {
+		expected = r.typical
+		longest = min(2*r.typical, r.patience.value())
+	}
+
+	lowest := minShare * float64(expected-c.ownTime)
+	highest := maxShare * float64(longest-c.ownTime)
+	if r.fastest == 0 {
+		return max(time.Duration(highest), 1)
+	}
+	return max(time.Duration(min(max(lowest, spread*float64(r.fastest)), highest)), 1)
 }
 
+// adjust moves the limit by the latency of a limited call.
 func (r *rule) adjust(c call, took, target time.Duration) {
 	s := Sample{
 		Size: 1,
 		Load: float64(c.load),
 		Took: took,
 	}
-	r.limit = max(s.adjust(r.limit, target, 1), 1)
+	estimate := max(s.adjust(r.limit, target, 1), 1)
+
+	// A call that meets its target does not show that the limit is too high, even if it began under a light load.
+	if took <= target {
+		estimate = max(estimate, r.limit)
+	}
+
+	// With a tight deadline, the estimate is hardly above the load. Slow start doubles the limit in each round trip.
+	switch queued := took > min(target, r.fastest+(target-r.fastest)/3); {
+	case queued:
+		r.slowStart = estimate < 3
+	case r.slowStart && float64(2*c.load) > r.limit:
+		estimate = max(estimate, r.limit+1)
+	}
+	r.limit = estimate
 }
 
 // relax lifts or raises a limit that no result will correct.
@@ -209,8 +348,10 @@ func (r *rule) relax(now time.Time) {
 	case r.limit == 0:
 	case now.Sub(r.needed) > r.maxWait()+time.Second:
 		r.limit = 0
-	case r.timeout == noTimeout && now.Sub(r.newestLimited) >= max(onset, 2*r.fastest):
+		r.excess = 0
+	case r.timeout.value() == noTimeout && now.Sub(r.newestLimited) >= max(onset, 2*r.latest):
 		// The calls that fill the limit have no deadline, so they may never end.
 		r.limit = max(r.limit, float64(r.limited+1))
+		r.probing = false
 	}
 }

@@ -15,7 +15,8 @@ import (
 
 // A blocking call counts in the limiter of each partition that it writes to. It also counts in the limiter of its
 // producer, because even one call per partition can be too many for the link or the disks that they share. It waits
-// only in the fullest limiter, since a second wait would leave its room in the first unused.
+// only in the fullest limiter, since a second wait would leave its room in the first unused. A lone call for
+// a partition that is not slow never waits in the producer's limiter, which one slow partition can fill.
 //
 // A call is admitted or shed as a whole. Asynchronous calls have an order, and pass no limiter.
 
@@ -67,8 +68,8 @@ func (p *Producer) admitTo(ctx context.Context, q *queue) (a admission, err erro
 	switch {
 	case troubled && q.leaderless(): // its calls must not take the room of other partitions
 		a.partition, err = partition.AdmitUntil(ctx, p.lifetime.Done())
-	case p.limiter.Usage(timed) >= partition.Usage(timed):
-		a.producer, err = p.limiter.Admit(ctx)
+	case p.limiter.Usage(timed) >= partition.Usage(timed) && !p.limiter.Spares(ctx, partition):
+		a.producer, err = p.limiter.AdmitInTurn(ctx, q.topic)
 		a.partition = partition.Join(a.producer)
 	default:
 		a.partition, err = partition.AdmitUntil(ctx, p.lifetime.Done())

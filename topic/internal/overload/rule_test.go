@@ -1,0 +1,117 @@
+package overload
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele/internal/testkit/longtest"
+)
+
+// allowedHarm is how many points of successful calls a limit may cost while there is capacity to spare.
+const allowedHarm = 5.0
+
+// harm returns by how many points fewer calls succeed with a limit than without.
+func (s scene) harm() float64 {
+	limited := s.run(true)
+	if limited.shed == 0 { // any difference is luck with the syncs
+		return 0
+	}
+	return s.run(false).share() - limited.share()
+}
+
+// ordinary is a cluster with fast disks, at half of its capacity.
+var ordinary = scene{
+	capacity: 400,
+	sync:     2 * time.Millisecond,
+	stages:   2,
+	distance: time.Millisecond,
+	load:     0.5,
+	senders:  1,
+	timeout:  2 * time.Second,
+	trouble:  calm,
+}
+
+func TestCallsThatAreLateOnAnIdleClusterStartNoLimit(t *testing.T) {
+	s := ordinary
+	s.sync = 10 * time.Millisecond
+	s.sigma = 0.7
+	s.timeout = s.usualLatency() * 3 / 2
+
+	result := s.run(true)
+	require.Less(t, result.share(), 95.0, "the deadline is not tight")
+	require.Zero(t, result.shed)
+}
+
+func TestALimitEndsAfterTheTroubleThatStartedIt(t *testing.T) {
+	for name, row := range map[string]struct {
+		trouble                 trouble
+		sync, distance, timeout time.Duration // after the trouble; the syncs were much faster before
+	}{
+		"a stall of slow disks":         {stall, 80 * time.Millisecond, 0, 500 * time.Millisecond},
+		"a stall far away":              {stall, 2 * time.Millisecond, 500 * time.Millisecond, 670 * time.Millisecond},
+		"a surge that slows disks down": {surge, 80 * time.Millisecond, 0, 800 * time.Millisecond},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := ordinary
+			s.trouble = row.trouble
+			s.troubleFor = 8 * time.Second
+			s.wasFast = true
+			s.sync = row.sync
+			s.distance = row.distance
+			s.timeout = row.timeout
+			s.drops = true
+
+			require.Greater(t, s.run(true).share(), 100-allowedHarm)
+		})
+	}
+}
+
+func TestALimitDoesNoHarmWithCapacityToSpare(t *testing.T) {
+	longtest.SkipSlow(t)
+	for seed := range uint64(30) {
+		s := drawSpare(seed)
+		assert.LessOrEqual(t, s.harm(), allowedHarm, "%+v", s)
+	}
+}
+
+// A few scenes have syncs that often take seconds, so that their calls never get the time to recover.
+func TestALimitRarelyDoesHarmInManyScenes(t *testing.T) {
+	longtest.Skip(t)
+	const scenes = 1000
+
+	harmed := 0
+	for seed := range uint64(scenes) {
+		s := drawSpare(20_000 + seed)
+		if harm := s.harm(); harm > allowedHarm {
+			harmed++
+			t.Logf("%.1f points: %+v", harm, s)
+			assert.Less(t, harm, 3*allowedHarm)
+		}
+	}
+	require.LessOrEqual(t, harmed, scenes/100)
+}
+
+func TestALimitKeepsUsefulWorkAtThreeTimesTheCapacity(t *testing.T) {
+	longtest.SkipSlow(t)
+	for senders, useful := range map[int]float64{1: 80, 50: 70} {
+		t.Run(fmt.Sprint(senders, " senders"), func(t *testing.T) {
+			scenes := []scene{ordinary, ordinary}
+			scenes[1].checkpoints = true
+			for i := range scenes {
+				scenes[i].load = 3
+				scenes[i].senders = senders
+			}
+			for seed := range uint64(6) {
+				scenes = append(scenes, drawOverload(seed, senders))
+			}
+
+			for _, s := range scenes {
+				assert.GreaterOrEqual(t, s.load*s.run(true).share(), useful, "%+v", s)
+			}
+		})
+	}
+}
