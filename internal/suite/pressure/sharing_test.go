@@ -130,14 +130,7 @@ func TestFiftySendersKeepUsefulWork(t *testing.T) {
 		defer l.calls.Wait()
 
 		capacity := l.overload()
-		var counts [fates]int
-		for range seconds / 2 {
-			x := l.offer(3*capacity, 2)
-			print(x[success]/2, "/", x[unknown]/2, " ")
-			for i := range x {
-				counts[i] += x[i]
-			}
-		} //TMP
+		counts := l.offer(3*capacity, seconds)
 		t.Logf("calls a second: capacity %d; %d succeed, %d are shed, %d rejected and %d unknown",
 			capacity, counts[success]/seconds, counts[shed]/seconds, counts[rejected]/seconds, counts[unknown]/seconds)
 		assert.GreaterOrEqual(t, counts[success], seconds*capacity*7/10, "useful work")

@@ -19,6 +19,8 @@ import (
 //   - Aim at a latency that was measured before the collapse, or only once. If the disks then become slower, the
 //     rule sheds calls for ever.
 //   - Always aim at maxShare. A checkpoint then makes all admitted calls late, and exempt calls wait as long.
+//   - Let every late call lower the limit, or damp every rise. Many senders then do better, but slow syncs hold the
+//     limit down.
 //   - Cut when calls are late and raise otherwise, as TCP does. Tight deadlines then look like overload.
 
 const (
@@ -39,6 +41,9 @@ const (
 	drainFactor = 48
 	// probeInterval is how often the queues are drained again, to measure the latency without them.
 	probeInterval = 8 * time.Second
+
+	// smallSender is the limit, per second of its callers' patience, below which a sender raises it more slowly.
+	smallSender = 16
 
 	// noTimeout is the timeout of a call without a deadline. It leaves room for margins.
 	noTimeout time.Duration = math.MaxInt64 / 4
@@ -325,7 +330,14 @@ func (r *rule) adjust(c call, took, target time.Duration) {
 		Load: float64(c.load),
 		Took: took,
 	}
-	estimate := max(s.adjust(r.limit, target, 1), 1)
+
+	// A small sender is probably one of many, and its latency does not yet show that the others are raising their
+	// limits too. It goes only part of the way, or together they would overshoot the deadline.
+	aim := target
+	if took < target && r.limit < smallSender*r.typical.Seconds() {
+		aim = time.Duration(math.Sqrt(float64(took) * float64(target)))
+	}
+	estimate := max(s.adjust(r.limit, aim, 1), 1)
 
 	// A call that meets its target does not show that the limit is too high, even if it began under a light load.
 	if took <= target {
