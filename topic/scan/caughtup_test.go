@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/transport"
 )
 
@@ -132,6 +133,33 @@ func TestViewNeedsNoRecordBeforeItsStart(t *testing.T) {
 			require.Empty(t, f.caughtUp(v))
 			want := f.write("orders", 2, 1)
 			require.ElementsMatch(t, want, f.caughtUp(v))
+		}
+	})
+}
+
+// The cursor lies after the partition's end, although the reader has not seen its last records.
+func TestViewAfterForcedRecovery(t *testing.T) {
+	recovering := false
+	run(t, 3, stele.TopicConfig{}, func(t *testing.T, f *fixture) {
+		f.Allow(5 * time.Minute)
+		f.write("orders", 1, 0)
+		time.Sleep(time.Second)
+		f.Kill(2)
+		f.write("orders", 10, 0)
+		first := f.open(allOrders)
+		f.read(first, 11)
+
+		f.Kill(0)
+		f.Kill(1)
+		recovering = true
+		f.Restart(2)
+		f.WaitReady()
+		f.Use(f.Node(2))
+		want := f.write("orders", 3, 0)
+		require.ElementsMatch(t, want, f.caughtUp(f.viewOn(f.Node(2), stele.TopicReaderConfig{Topics: orders, Cursor: first.Cursor()})))
+	}, func(cfg *stele.Config) {
+		if recovering {
+			testcluster.RecoverDir(t, *cfg)
 		}
 	})
 }
