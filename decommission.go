@@ -125,7 +125,7 @@ func (m ReplicaMove) String() string {
 	if m.To == 0 {
 		return fmt.Sprintf("%v removed", m.TopicPartition)
 	}
-	return fmt.Sprintf("%v to %v", m.TopicPartition, m.To)
+	return fmt.Sprintf("%v to node %d", m.TopicPartition, m.To)
 }
 
 // DecommissionPlan describes what a decommission would do.

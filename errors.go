@@ -169,7 +169,7 @@ type NoMemberError struct {
 
 func (e *NoMemberError) Error() string {
 	if e.Left != 0 {
-		return fmt.Sprintf("stele: no member is called %q: %v had that name and was removed", e.Name, e.Left)
+		return fmt.Sprintf("stele: no member is called %q: node %d had that name and was removed", e.Name, e.Left)
 	}
 	return fmt.Sprintf("stele: no member is called %q", e.Name)
 }

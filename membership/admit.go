@@ -162,12 +162,12 @@ func (f *Facts) replace(old *Known, asked Asked) Admission {
 			Verdict:  VerdictBurn,
 			Replaces: old.Node,
 			Seen:     asked.Seen,
-			Reason:   fmt.Sprintf("the name belongs to %v, which has since sent a heartbeat", old.Node),
+			Reason:   fmt.Sprintf("the name belongs to node %d, which has since sent a heartbeat", old.Node),
 		}
 	case asked.Heard || old.Pending || old.Self:
-		return wait("the name belongs to %v, which is alive", old.Node)
+		return wait("the name belongs to node %d, which is alive", old.Node)
 	case !f.replaceable(old):
-		return wait("the name belongs to %v, which must be silent for %v under one leader before it can be replaced",
+		return wait("the name belongs to node %d, which must be silent for %v under one leader before it can be replaced",
 			old.Node, f.Rules.ReplaceAfter)
 	}
 	return Admission{Verdict: VerdictReplace, Replaces: old.Node, Seen: old.Liveness.Stamp}

@@ -68,7 +68,7 @@ func TestAdmit(t *testing.T) {
 		{"the name of the leader", factsOf(3, 3), JoinRequest{Name: "a", Nonce: raftlog.Nonce{97}, Newest: 21}, nil, Asked{}, Admission{Verdict: VerdictWait}, "alive"},
 		{"wiped twice: the newest incarnation counts", factsOf(4, 3).with(silent).with(func(f *Facts) {
 			f.Members[3].Name, f.Members[3].Liveness.Replaces = "c", 3
-		}), wiped, nil, Asked{}, Admission{Verdict: VerdictWait}, "n4"},
+		}), wiped, nil, Asked{}, Admission{Verdict: VerdictWait}, "node 4"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			got := Admit(c.facts, c.ask, c.tomb, c.asked)

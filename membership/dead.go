@@ -2,6 +2,7 @@ package membership
 
 import (
 	"fmt"
+	"strings"
 
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -59,7 +60,14 @@ func MarkDead(f *Facts) Judgement {
 }
 
 // String explains why voters were spared.
-func (j Judgement) String() string {
-	return fmt.Sprintf("only %d of %d voters are responsive, which is not a majority: voters %v are not marked dead",
-		j.Alive, j.Voters, j.Spared)
+func (j Judgement) String() string { return j.explain(new(Facts)) }
+
+// explain is like String, with the names of the members that f has.
+func (j Judgement) explain(f *Facts) string {
+	var spared []string
+	for _, node := range j.Spared {
+		spared = append(spared, f.nameOf(node))
+	}
+	return fmt.Sprintf("only %d of %d voters are responsive, which is not a majority: voters %s are not marked dead",
+		j.Alive, j.Voters, strings.Join(spared, ", "))
 }

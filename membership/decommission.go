@@ -316,7 +316,7 @@ type Plan struct {
 // ErrNoMember and raftlog.ErrRefused.
 func PlanDecommission(f *Facts, node raftlog.NodeID, force bool) (Plan, error) {
 	if f.member(node) == nil {
-		return Plan{Node: node}, raftlog.Refused(fmt.Errorf("%w: %v", ErrNoMember, node))
+		return Plan{Node: node}, raftlog.Refused(fmt.Errorf("%w: node %d", ErrNoMember, node))
 	}
 
 	g := *f // updated as each step is simulated
@@ -496,7 +496,7 @@ func Forget(f *Facts, r raftlog.ReplicaID, assigned uint64) (raftlog.Change, err
 
 	switch k := f.byReplica(r); {
 	case k != nil:
-		return refused("it is the member %q (%v): decommission it", k.Name, k.Node)
+		return refused("it is the member %q (node %d): decommission it", k.Name, k.Node)
 	case assigned > 0:
 		return refused("nodes that are not members still hold %d partition replicas", assigned)
 	case SeatOf(f.Conf, r) == SeatNone:

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/stelelog/stele/internal/nodename"
 	"github.com/stelelog/stele/internal/standing"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -222,4 +223,13 @@ func SeatOf(c raftlog.ConfState, r raftlog.ReplicaID) Seat {
 		return SeatLearner
 	}
 	return SeatNone
+}
+
+// nameOf returns a node's name for a message.
+func (f *Facts) nameOf(node raftlog.NodeID) string {
+	var name string
+	if k := f.member(node); k != nil {
+		name = k.Name
+	}
+	return nodename.Or(name, node)
 }

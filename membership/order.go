@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/nodename"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -62,7 +63,7 @@ type NoVoteError struct {
 }
 
 func (e *NoVoteError) Error() string {
-	return fmt.Sprintf("membership: %s cannot be promoted yet: %s", displayName(e.Name, e.Node), e.Reason)
+	return fmt.Sprintf("membership: %s cannot be promoted yet: %s", nodename.Or(e.Name, e.Node), e.Reason)
 }
 
 // Unwrap returns raftlog.ErrRefused or raftlog.ErrRetry.
@@ -82,19 +83,11 @@ type TransferError struct {
 }
 
 func (e *TransferError) Error() string {
-	return fmt.Sprintf("membership: cannot transfer metadata leadership to %s: %s", displayName(e.Name, e.Node), e.Reason)
+	return fmt.Sprintf("membership: cannot transfer metadata leadership to %s: %s", nodename.Or(e.Name, e.Node), e.Reason)
 }
 
 // Unwrap makes the error match raftlog.ErrRetry.
 func (e *TransferError) Unwrap() error { return raftlog.ErrRetry }
-
-// displayName returns name, or the node ID if name is empty.
-func displayName(name string, node raftlog.NodeID) string {
-	if name != "" {
-		return name
-	}
-	return node.String()
-}
 
 // Orders sends an operator's requests from any member to the leader. Its methods are safe for
 // concurrent use. In addition to the errors that they document, they return errors that match:
@@ -173,13 +166,13 @@ func (o *Orders) callLeader(ctx context.Context, order []byte) (OrderAnswer, err
 
 		b, err := o.callNode(ctx, to, MethodOrder, order)
 		if err != nil {
-			return OrderAnswer{}, fmt.Errorf("membership: request to %v: %w", to, err)
+			return OrderAnswer{}, fmt.Errorf("membership: request to the leader, node %d: %w", to, err)
 		}
 
 		a, err := DecodeOrderAnswer(b)
 		switch {
 		case err != nil:
-			return a, raftlog.Unknown(fmt.Errorf("membership: response from %v: %w", to, err))
+			return a, raftlog.Unknown(fmt.Errorf("membership: response from the leader, node %d: %w", to, err))
 		case a.Kind != OrderElsewhere:
 			return a, nil
 		case a.Leader == to:

@@ -89,10 +89,10 @@ func Promote(f *Facts, node raftlog.NodeID, nonce raftlog.Nonce) Promotion {
 	if takesOver {
 		switch {
 		case !f.replaceable(old):
-			return deferred(DeferredOldLife, "the member that it replaces, %v, must be silent for %v under one leader",
+			return deferred(DeferredOldLife, "the member that it replaces, node %d, must be silent for %v under one leader",
 				old.Node, f.Rules.ReplaceAfter)
 		case !old.Liveness.Leaving():
-			return deferred(DeferredOldLife, "the member that it replaces, %v, is not leaving yet", old.Node)
+			return deferred(DeferredOldLife, "the member that it replaces, node %d, is not leaving yet", old.Node)
 		case !f.settled():
 			return deferred(DeferredChanging, "not every voter has durably committed the last configuration change")
 		}

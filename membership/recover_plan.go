@@ -244,7 +244,7 @@ func checkSameCluster(surveys []Survey) error {
 			return refused(RefusedMixed, "%q reached recovery epoch %d by plan %v, %q by plan %v: they are two clusters, and one must be abandoned",
 				s.Name, s.Epoch, s.Plan, withPlan.Name, withPlan.Plan)
 		case i > 0 && s.Node == surveys[i-1].Node:
-			return refused(RefusedMixed, "%v is surveyed twice (%q, %q): one of them is a copy", s.Node, surveys[i-1].Name, s.Name)
+			return refused(RefusedMixed, "node %d is surveyed twice (%q, %q): one of them is a copy", s.Node, surveys[i-1].Name, s.Name)
 		}
 	}
 	return nil
@@ -316,7 +316,7 @@ func (p *planner) members(source int) error {
 		s := &p.surveys[i]
 		m := slices.IndexFunc(p.meta.Members, func(m SurveyedMember) bool { return m.Node == s.Node && m.Nonce == s.Nonce })
 		if m < 0 {
-			return refused(RefusedStranger, "%q (%v) is not a member in the surviving metadata of %q: "+
+			return refused(RefusedStranger, "%q (node %d) is not a member in the surviving metadata of %q: "+
 				"leave it out, and let it join with an empty directory",
 				s.Name, s.Node, p.surveys[source].Name)
 		}

@@ -333,7 +333,7 @@ func (s *Steward) serve(ctx context.Context, method string, r MemberRequest) (Re
 	}
 	k := f.member(r.Node)
 	if k == nil || k.Nonce != r.Nonce {
-		return Reply{}, raftlog.Refused(fmt.Errorf("membership: %v with nonce %v is not a member", r.Node, r.Nonce))
+		return Reply{}, raftlog.Refused(fmt.Errorf("membership: node %d with nonce %v is not a member", r.Node, r.Nonce))
 	}
 
 	s.noteHeartbeat(k.Member, r.Newest)

@@ -161,7 +161,7 @@ func (s *Steward) Transfer(ctx context.Context, node raftlog.NodeID) error {
 			return nil
 		case 0, s.cfg.Place.Node: // the election is in progress
 		default:
-			return &TransferError{Node: node, Reason: fmt.Sprintf("%v was elected instead", leader)}
+			return &TransferError{Node: node, Reason: s.Facts().nameOf(leader) + " was elected instead"}
 		}
 
 		select {

@@ -131,8 +131,8 @@ func (s *Steward) markDead(ctx context.Context, f *Facts) {
 	s.mu.gauges.Spared = len(j.Spared)
 	s.mu.Unlock()
 	if first {
-		s.cfg.Logger.Error("unresponsive voters are not marked dead", zap.Stringer("why", j))
-		s.emit(Event{Kind: EventSpared, Reason: j.String()})
+		s.cfg.Logger.Error("unresponsive voters are not marked dead", zap.String("why", j.explain(f)))
+		s.emit(Event{Kind: EventSpared, Reason: j.explain(f)})
 	}
 
 	if len(j.Marks) == 0 || f.Version < since.Membership {
@@ -186,7 +186,7 @@ func (s *Steward) reportRejected(name string, nonce raftlog.Nonce, holder raftlo
 		zap.Stringer("holder", holder))
 	s.cfg.Problems.Note(problem.JoinRefused, problem.Subject{Node: name},
 		"a second node has asked to join with the name of this live member; give it another name and an empty directory")
-	s.emit(Event{Kind: EventRefused, Name: name, Reason: fmt.Sprintf("the name belongs to %v, which is alive", holder)})
+	s.emit(Event{Kind: EventRefused, Name: name, Reason: fmt.Sprintf("the name belongs to node %d, which is alive", holder)})
 }
 
 // noteStrays reports voters without a member record, once per leadership. Only an operator may

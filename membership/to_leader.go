@@ -41,7 +41,7 @@ func (l *ToLeader) callLeader(ctx context.Context, timeout time.Duration, method
 
 		b, err := l.callNode(ctx, to, method, req)
 		if err != nil {
-			return Reply{}, fmt.Errorf("membership: request to %v: %w", to, err)
+			return Reply{}, fmt.Errorf("membership: request to the leader, node %d: %w", to, err)
 		}
 
 		reply, err := DecodeReply(b)

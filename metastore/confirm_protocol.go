@@ -278,7 +278,7 @@ func (s *Store) serveConfirm(ctx context.Context, from raftlog.NodeID, request [
 		return nil, &UnsupportedError{MethodConfirm, err}
 	}
 	if err != nil {
-		return nil, raftlog.Refused(fmt.Errorf("metastore: call from %v: %w", from, err))
+		return nil, raftlog.Refused(fmt.Errorf("metastore: call from node %d: %w", from, err))
 	}
 
 	a, err := s.respondToConfirm(ctx, q)

@@ -99,7 +99,7 @@ type RemovedError struct {
 }
 
 func (e *RemovedError) Error() string {
-	return fmt.Sprintf("metastore: node %v, %q, was removed from the cluster", e.Node, e.Name)
+	return fmt.Sprintf("metastore: %q (node %d) was removed from the cluster", e.Name, e.Node)
 }
 
 // Unwrap returns raftlog.ErrRefused.

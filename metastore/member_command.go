@@ -246,7 +246,7 @@ func (c markDead) apply(t *tx) (any, error) {
 		case !ok:
 			results[i] = t.noMember(mark.Node)
 		case m.Liveness.Stamp != mark.Judged:
-			results[i] = fmt.Errorf("%w: %v has sent a newer heartbeat", ErrStale, mark.Node)
+			results[i] = fmt.Errorf("%w: %s has sent a newer heartbeat", ErrStale, m.Name)
 		case !m.Liveness.Dead:
 			m.Liveness.Dead = true
 			t.putLiveness(m)

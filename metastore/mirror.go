@@ -257,7 +257,7 @@ func (m *mirror) noteLeader(u *mirrorUpdate) error {
 	m.mu.Lock()
 	if u.leader == 0 || u.term < m.mu.term {
 		m.mu.Unlock()
-		return fmt.Errorf("%w: %v knows no current metadata leader", ErrUnavailable, u.responder)
+		return fmt.Errorf("%w: %s knows no current metadata leader", ErrUnavailable, m.s.nameOf(u.responder))
 	}
 
 	changed := u.leader != m.leaderLocked()
@@ -285,7 +285,7 @@ func (m *mirror) apply(u *mirrorUpdate) error {
 	c := mc.mu.catalog
 	had := mc.mu.at.Index
 	if had != 0 && (u.cluster.ID != c.cluster.ID || u.cluster.Epoch != c.cluster.Epoch) {
-		return fmt.Errorf("%w: %v belongs to cluster %v epoch %d", ErrUnavailable, u.responder, u.cluster.ID, u.cluster.Epoch)
+		return fmt.Errorf("%w: node %d belongs to cluster %v epoch %d", ErrUnavailable, u.responder, u.cluster.ID, u.cluster.Epoch)
 	}
 	if u.index <= had {
 		return nil

@@ -277,7 +277,7 @@ func (s *Store) attempt(ctx context.Context, data []byte, hint raftlog.NodeID, r
 
 	response, err := s.config.Caller.Call(ctx, node, MethodPropose, data)
 	if err != nil {
-		return failedResponse(fmt.Errorf("metastore: propose at %v: %w", node, withCause(ctx, err)))
+		return failedResponse(fmt.Errorf("metastore: propose at %s: %w", s.nameOf(node), withCause(ctx, err)))
 	}
 	return decodeResponse(response)
 }
@@ -442,7 +442,7 @@ func (s *Store) servePropose(ctx context.Context, from raftlog.NodeID, request [
 		err = errors.New("metastore: bootstrap and forced recovery commands cannot be proposed")
 	}
 	if err != nil {
-		return nil, raftlog.Refused(fmt.Errorf("metastore: call from %v: %w", from, err))
+		return nil, raftlog.Refused(fmt.Errorf("metastore: call from %s: %w", s.nameOf(from), err))
 	}
 
 	if err = c.check(); err == nil {

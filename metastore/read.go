@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/nodename"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -130,6 +131,12 @@ func (s *Store) Members() (all []Member) {
 func (s *Store) Member(node raftlog.NodeID) (m Member, ok bool) {
 	s.machine.read(func(c *catalog) { m, ok = c.member(node) })
 	return m, ok
+}
+
+// nameOf returns a node's name for a message.
+func (s *Store) nameOf(node raftlog.NodeID) string {
+	m, _ := s.Member(node)
+	return nodename.Or(m.Name, node)
 }
 
 // Tombstone returns the tombstone of the removed or rejected node with the given nonce. The

@@ -73,7 +73,7 @@ func (s *Store) fetchSnapshots() {
 // catchUp fetches and installs one snapshot. If the transfer is interrupted, it returns the
 // partial snapshot for the next attempt. wasted reports whether it discarded received data.
 func (s *Store) catchUp(leader raftlog.NodeID, st *staging) (rest *staging, wasted bool) {
-	log := s.config.Logger.With(zap.Stringer("from", leader))
+	log := s.config.Logger.With(zap.String("from", s.nameOf(leader)))
 	log.Info("metadata is too far behind; requesting a snapshot")
 
 	st, term, err := s.fetch(leader, st)

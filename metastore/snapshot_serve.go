@@ -82,7 +82,7 @@ func (s *sources) serve(ctx context.Context, from raftlog.NodeID, stream Stream)
 
 	request, err := readStart(&chunkReader{r: stream}, chunkRequest, decodeSnapshotRequest)
 	if err != nil {
-		return raftlog.Refused(fmt.Errorf("metastore: stream from %v: %w", from, err))
+		return raftlog.Refused(fmt.Errorf("metastore: stream from %s: %w", s.store.nameOf(from), err))
 	}
 
 	out := chunkWriter{w: stream}
@@ -104,7 +104,7 @@ func (s *sources) serve(ctx context.Context, from raftlog.NodeID, stream Stream)
 		behind = request.behind
 	}
 
-	log := s.store.config.Logger.With(zap.Stringer("to", from), zap.Uint64("index", uint64(h.at.Index)))
+	log := s.store.config.Logger.With(zap.String("to", s.store.nameOf(from)), zap.Uint64("index", uint64(h.at.Index)))
 	log.Info("sending metadata snapshot", zap.Bool("resumed", resumed), zap.Bool("agreed", response.hash != nil))
 	out.write(chunkResponse, response.encode())
 	err = h.write(&out, behind, func(bytes int) error {

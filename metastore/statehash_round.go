@@ -389,7 +389,7 @@ func (s *Store) serveStateHash(ctx context.Context, from raftlog.NodeID, request
 		return nil, &UnsupportedError{MethodStateHash, err}
 	}
 	if err != nil {
-		return nil, raftlog.Refused(fmt.Errorf("metastore: call from %v: %w", from, err))
+		return nil, raftlog.Refused(fmt.Errorf("metastore: call from node %d: %w", from, err))
 	}
 	if s.Failed() != nil {
 		return nil, s.unavailable()

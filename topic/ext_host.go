@@ -196,7 +196,7 @@ func (h extHost) attempt(ctx context.Context, q ext.Request) ([]byte, error) {
 	switch {
 	case err != nil && ctx.Err() == nil && errors.Is(err, context.Canceled):
 		if attempt.Err() == nil { // the call's own timeout ended it, here or on the other node
-			return nil, raftlog.Unknown(fmt.Errorf("topic: %v: %w", to.node, ext.ErrNoResponse))
+			return nil, raftlog.Unknown(fmt.Errorf("topic: %s: %w", m.nameOf(to.node), ext.ErrNoResponse))
 		}
 		return nil, raftlog.Unknown(raftlog.ErrLeadershipLost)
 	case err != nil:

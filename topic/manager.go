@@ -268,6 +268,9 @@ func (m *Manager) perform(ctx context.Context, f func(context.Context) error, fo
 	return request.Explain(ctx, err, format, args...)
 }
 
+// nameOf returns a node's name for a message.
+func (m *Manager) nameOf(node raftlog.NodeID) string { return local.NameOf(m.cfg.Meta, node) }
+
 // barrier is metastore.Store.Barrier with a clearer error when there is no leader.
 func (m *Manager) barrier(ctx context.Context) error {
 	return m.explainNoLeader(ctx, m.cfg.Meta.Barrier(ctx))

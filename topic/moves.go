@@ -129,7 +129,7 @@ func (b *moveTracker) noteProgress(r *local.Replica, phase move.Phase, why strin
 
 	r.Logger(b.cfg.Logger).Debug("replica move changed phase",
 		zap.Stringer("phase", p.Phase),
-		zap.Stringer("to", p.To),
+		zap.String("to", local.NameOf(b.cfg.Meta, p.To)),
 		zap.String("why", p.Why))
 	if b.cfg.OnMove != nil {
 		b.callbackMu.Lock()
@@ -177,7 +177,7 @@ func (m *Manager) MoveReplica(ctx context.Context, at TopicPartition, from, to r
 	retrier := request.Retrier{Clock: m.cfg.Clock, Again: request.On(metastore.ErrStale), Patience: m.cfg.CallTimeout}
 	return m.perform(ctx, func(ctx context.Context) error {
 		return retrier.Do(ctx, func() error { return m.moveReplica(ctx, at, from, to) })
-	}, "move %v from %v to %v", at, from, to)
+	}, "move %v from %s to %s", at, m.nameOf(from), m.nameOf(to))
 }
 
 func (m *Manager) moveReplica(ctx context.Context, at TopicPartition, from, to raftlog.NodeID) error {
@@ -201,7 +201,7 @@ func (m *Manager) moveReplica(ctx context.Context, at TopicPartition, from, to r
 	}
 
 	if from != 0 && request.Remove == 0 {
-		return raftlog.Refused(wire.WithoutOutcome(fmt.Errorf("%w: %v has no replica of %v", ErrNoReplica, from, at)))
+		return raftlog.Refused(wire.WithoutOutcome(fmt.Errorf("%w: %s has no replica of %v", ErrNoReplica, m.nameOf(from), at)))
 	}
 	if want := int(t.Config.Replicas); from == 0 && len(p.Replicas) >= want {
 		return fmt.Errorf("%w: %d", ErrEnoughReplicas, want)

@@ -19,6 +19,7 @@ import (
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/local"
 	"github.com/stelelog/stele/topic/internal/upkeep/move"
 )
 
@@ -130,12 +131,14 @@ func (s *moveScheduler) plan(memo *planMemo) error {
 
 	for _, p := range moves {
 		_, err := s.cfg.Meta.StartMove(ctx, p.MoveRequest)
+		from := local.NameOf(s.cfg.Meta, p.From)
+		to := local.NameOf(s.cfg.Meta, p.To)
 		if err != nil && !errors.Is(err, metastore.ErrStale) {
-			return fmt.Errorf("topic: move %s/%d from %v to %v: %w", p.Topic, p.Partition, p.From, p.To, err)
+			return fmt.Errorf("topic: move %s/%d from %s to %s: %w", p.Topic, p.Partition, from, to, err)
 		}
 		if err == nil {
 			s.cfg.Logger.Info("replica move started", zap.String("topic", p.Topic), zap.Uint32("partition", p.Partition),
-				zap.Stringer("from", p.From), zap.Stringer("to", p.To), zap.Stringer("for", p.Reason))
+				zap.String("from", from), zap.String("to", to), zap.Stringer("for", p.Reason))
 		}
 	}
 	return nil

@@ -97,7 +97,7 @@ func (m *Manager) HandleCall(ctx context.Context, from raftlog.NodeID, method st
 	// These methods address the node, not one of its replicas.
 	switch {
 	case ctx == nil:
-		return nil, fmt.Errorf("call of %v: %w", from, ErrNoContext)
+		return nil, fmt.Errorf("call of %s: %w", m.nameOf(from), ErrNoContext)
 	case method == forward.MethodForward:
 		return m.forwarded.Forward(ctx, from, req)
 	case method == forward.MethodCollect:
@@ -118,7 +118,7 @@ func (m *Manager) HandleCall(ctx context.Context, from raftlog.NodeID, method st
 	}
 	a, flags, body, err := wire.DecodeAddress(req)
 	if err != nil {
-		return nil, fmt.Errorf("call of %v: %w", from, err)
+		return nil, fmt.Errorf("call of %s: %w", m.nameOf(from), err)
 	}
 	if method == wire.MethodTime {
 		return m.time.Serve(body)
@@ -278,7 +278,7 @@ func (m *Manager) call(ctx context.Context, to storage.NodeID, method string, re
 	if cause := context.Cause(ctx); ctx.Err() != nil && errors.Is(cause, context.DeadlineExceeded) {
 		err = fmt.Errorf("%w: %w", cause, err)
 	}
-	err = fmt.Errorf("topic: %s at %v: %w", method, to, err)
+	err = fmt.Errorf("topic: %s at %s: %w", method, m.nameOf(to), err)
 	if raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown && !errors.Is(err, raftlog.ErrOutcomeUnknown) {
 		err = raftlog.Unknown(err)
 	}
@@ -318,7 +318,7 @@ func (m *Manager) HandleStream(ctx context.Context, from raftlog.NodeID, method 
 	case send == nil:
 		return &metastore.UnsupportedError{Call: method}
 	case ctx == nil:
-		return fmt.Errorf("stream of %v: %w", from, ErrNoContext)
+		return fmt.Errorf("stream of %s: %w", m.nameOf(from), ErrNoContext)
 	}
 
 	ctx, cancel := request.Bind(ctx, m.lifetime)
@@ -326,11 +326,11 @@ func (m *Manager) HandleStream(ctx context.Context, from raftlog.NodeID, method 
 
 	req := make([]byte, wire.FillRequestSize)
 	if _, err := io.ReadFull(s, req); err != nil {
-		return raftlog.Retry(fmt.Errorf("topic: read log copy request from %v: %w", from, err))
+		return raftlog.Retry(fmt.Errorf("topic: read log copy request from %s: %w", m.nameOf(from), err))
 	}
 	q, err := wire.DecodeFillRequest(req)
 	if err != nil {
-		return fmt.Errorf("stream of %v: %w", from, err)
+		return fmt.Errorf("stream of %s: %w", m.nameOf(from), err)
 	}
 
 	r, done, err := m.server.copySource(from, method, q)
@@ -340,7 +340,7 @@ func (m *Manager) HandleStream(ctx context.Context, from raftlog.NodeID, method 
 	}
 	if err != nil {
 		m.cfg.Logger.Debug("failed to send log data to another replica",
-			zap.Stringer("other", from), zap.Stringer("replica", q.Replica), zap.Error(err))
+			zap.String("other", m.nameOf(from)), zap.Stringer("replica", q.Replica), zap.Error(err))
 		if err := wire.WriteFill(s, wire.FillRefused, request.EncodeError(err)); err != nil {
 			return raftlog.Retry(err)
 		}
@@ -388,7 +388,7 @@ func checkSource(r *local.Replica, from raftlog.NodeID, q wire.FillRequest) erro
 	case place.Group != q.Group:
 		return wire.Malformed("log copy requested for %v, but the partition's group is %v", q.Group, place.Group)
 	case local.NodeOf(place, q.Replica) != from:
-		return raftlog.Retry(fmt.Errorf("topic: log copy for %v: the local metadata does not assign it to %v", q.Replica, from))
+		return raftlog.Retry(fmt.Errorf("topic: log copy for %v: the local metadata does not assign it to node %d", q.Replica, from))
 	}
 	return nil
 }

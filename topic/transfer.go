@@ -24,8 +24,8 @@ import (
 // CallTimeout. If ctx ends or the response is lost, the outcome is unknown and the call may be
 // repeated.
 func (m *Manager) TransferLeadership(ctx context.Context, at TopicPartition, to raftlog.NodeID) error {
-	return m.perform(ctx, func(ctx context.Context) error { return m.transferLeadership(ctx, at, to) }, "transfer leadership of %v to %v",
-		at, to)
+	return m.perform(ctx, func(ctx context.Context) error { return m.transferLeadership(ctx, at, to) }, "transfer leadership of %v to %s",
+		at, m.nameOf(to))
 }
 
 // ErrNotTransferred reports that the chosen replica did not become leader. The old leader
@@ -49,7 +49,7 @@ func (m *Manager) transferLeadership(ctx context.Context, at TopicPartition, to 
 
 	a := address{Incarnation: t.Incarnation, Partition: at.Partition}
 	p := m.current(a, t.Partitions[at.Partition])
-	r, err := successor(p, at, to)
+	r, err := m.successor(p, at, to)
 	if err != nil {
 		return err
 	}
@@ -66,16 +66,16 @@ func missedLeader(err error) bool {
 }
 
 // successor returns the replica on node to.
-func successor(p metastore.Partition, at TopicPartition, to raftlog.NodeID) (storage.ReplicaID, error) {
+func (m *Manager) successor(p metastore.Partition, at TopicPartition, to raftlog.NodeID) (storage.ReplicaID, error) {
 	for _, have := range p.Replicas {
 		if have.Node == to {
 			return have.Replica, nil
 		}
 	}
 	if p.Target != nil && p.Target.Add.Node == to {
-		return 0, raftlog.Retry(fmt.Errorf("topic: the replica of %v on %v is still catching up", at, to))
+		return 0, raftlog.Retry(fmt.Errorf("topic: the replica of %v on %s is still catching up", at, m.nameOf(to)))
 	}
-	return 0, raftlog.Refused(wire.WithoutOutcome(fmt.Errorf("%w: %v has no replica of %v", ErrNoReplica, to, at)))
+	return 0, raftlog.Refused(wire.WithoutOutcome(fmt.Errorf("%w: %s has no replica of %v", ErrNoReplica, m.nameOf(to), at)))
 }
 
 // tryTransfer sends one request to the presumed leader.

@@ -1,9 +1,9 @@
 package status
 
 import (
-	"cmp"
 	"fmt"
 
+	"github.com/stelelog/stele/internal/nodename"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -16,7 +16,7 @@ func StallProblems(stalls []raftlog.ReplicationStall, members []metastore.Member
 	for _, m := range members {
 		names[m.Node] = m.Name
 	}
-	name := func(node raftlog.NodeID) string { return cmp.Or(names[node], node.String()) }
+	name := func(node raftlog.NodeID) string { return nodename.Or(names[node], node) }
 
 	for _, s := range stalls {
 		subject := problem.Subject{Node: name(s.From)}

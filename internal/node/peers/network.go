@@ -178,7 +178,7 @@ func (n *Network) NameAt(addr string) string {
 func (n *Network) Call(ctx context.Context, to raftlog.NodeID, method string, req []byte) ([]byte, error) {
 	addr, ok := n.Addr(to)
 	if !ok {
-		return nil, raftlog.Retry(fmt.Errorf("stele: no known address for %v", to))
+		return nil, raftlog.Retry(fmt.Errorf("stele: no known address for node %d", to))
 	}
 	return n.callNode(ctx, to, addr, method, req)
 }

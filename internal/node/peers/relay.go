@@ -11,6 +11,7 @@ import (
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/nodename"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/transport"
@@ -160,7 +161,7 @@ func (n *Network) open(ctx context.Context, to raftlog.NodeID, method string) (t
 	addr, ok := n.relayAddr(next)
 	switch {
 	case !ok:
-		return nil, fmt.Errorf("stele: no known address for %v", next)
+		return nil, fmt.Errorf("stele: no known address for node %d", next)
 	case relayed:
 		return n.openRelay(ctx, addr, envelope{hop: toRelay, to: to, method: method})
 	}
@@ -257,7 +258,7 @@ func (n *Network) readdress(from transport.Peer, e envelope) (envelope, string, 
 	}
 	addr, ok := n.Addr(e.to)
 	if !ok || !n.prober.canRelay(e.to) {
-		return e, "", raftlog.Retry(fmt.Errorf("stele: %s cannot relay to %v", n.cfg.Name, e.to))
+		return e, "", raftlog.Retry(fmt.Errorf("stele: %s cannot relay to %s", n.cfg.Name, nodename.Or(n.nameOf(e.to), e.to)))
 	}
 	return envelope{hop: toTarget, to: e.to, origin: from, method: e.method}, addr, nil
 }

@@ -104,7 +104,7 @@ func (r *recovery) check() (done bool, err error) {
 		return mismatch("the plan does not include this directory of %q (nonce %v): the directory was not surveyed, or was wiped since; "+
 			"if its data is needed and the plan has not been applied anywhere, plan again with its survey", id.Name, id.Nonce)
 	case membership.ID(id.ClusterID) != r.plan.ClusterID || id.Node != r.node.Node:
-		return mismatch("the directory belongs to %v in cluster %v, the plan is for %v in cluster %v",
+		return mismatch("the directory belongs to node %d in cluster %v, the plan is for node %d in cluster %v",
 			id.Node, id.ClusterID, r.node.Node, r.plan.ClusterID)
 	case otherPlanBegun:
 		return false, startup.WithOutcome(id.Unfinished(r.cfg.Dir))

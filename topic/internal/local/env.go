@@ -10,6 +10,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/nodename"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -68,4 +69,10 @@ func (e *Env) Others(p metastore.Partition, leader raftlog.NodeID) (nodes []raft
 		}
 	}
 	return nodes
+}
+
+// NameOf returns a node's name for a message.
+func NameOf(meta *metastore.Store, node raftlog.NodeID) string {
+	m, _ := meta.Member(node)
+	return nodename.Or(m.Name, node)
 }

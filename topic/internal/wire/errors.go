@@ -46,7 +46,7 @@ func ErrorText(err error) string {
 	if errors.As(err, &notLeader) && notLeader.Group == raftlog.MetadataGroup {
 		reason := NoMetadataLeader
 		if notLeader.Node != 0 {
-			reason = fmt.Sprintf("the leader of the metadata group is %v", notLeader.Node)
+			reason = fmt.Sprintf("the leader of the metadata group is node %d", notLeader.Node)
 		}
 		text = strings.ReplaceAll(text, notLeader.Error(), reason)
 	}

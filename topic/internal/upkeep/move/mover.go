@@ -340,7 +340,7 @@ func (mv *Mover) endMove(ctx context.Context, w *moveWork, place metastore.Parti
 	if err == nil {
 		count.Add(1)
 		w.r.Logger(mv.Env.Logger).Info("replica move ended",
-			zap.Stringer("to", place.Target.Add.Node),
+			zap.String("to", local.NameOf(mv.Env.Meta, place.Target.Add.Node)),
 			zap.Stringer("how", next.phase),
 			zap.String("why", next.why))
 	}

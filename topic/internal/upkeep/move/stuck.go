@@ -14,6 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/local"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -208,7 +209,7 @@ func (mv *Mover) judge(moves []metastore.Move, known map[moveID]*best) map[moveI
 			continue
 		}
 
-		log := mv.Env.Logger.With(zap.Stringer("group", m.Group), zap.Stringer("to", m.Target.Add.Node))
+		log := mv.Env.Logger.With(zap.Stringer("group", m.Group), zap.String("to", local.NameOf(mv.Env.Meta, m.Target.Add.Node)))
 		if stuck && b.idle == stuckAfter {
 			mv.blame(m.Target.Add.Node) // before the planner can start another move
 		}

@@ -130,7 +130,7 @@ func (s *scrubber) audit(r *local.Replica) (wrong bool) {
 		})
 		if err != nil {
 			r.Logger(s.Env.Logger).Debug("failed to get another replica's segment digests; skipping it in this round",
-				zap.Stringer("other", node),
+				zap.String("other", local.NameOf(s.Env.Meta, node)),
 				zap.Error(err))
 		}
 
