@@ -19,6 +19,7 @@ var integration = []string{
 	"examples/bench",
 	"examples/cluster",
 	"examples/embed",
+	"examples/eventstream",
 	"examples/httptransport",
 	"examples/lifecycle",
 	"examples/orders",
