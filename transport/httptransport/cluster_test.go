@@ -52,13 +52,13 @@ func (h *host) open(t *testing.T, cfg stele.Config) member {
 	return member{h, node}
 }
 
-// cluster starts n members, each on a site of its own.
+// cluster starts n members named a, b and so on, each on a site of its own.
 func (s site) cluster(t *testing.T, n int, disposable bool) (members []member) {
 	var hosts []*host
 	var peers []stele.Peer
 	for i := range n {
 		hosts = append(hosts, s.start(t, "127.0.0.1:0"))
-		peers = append(peers, stele.Peer{Name: fmt.Sprint("node-", i), Addr: hosts[i].addr})
+		peers = append(peers, stele.Peer{Name: string(rune('a' + i)), Addr: hosts[i].addr})
 	}
 
 	for i, h := range hosts {
@@ -290,7 +290,7 @@ func TestTheOnlyCopyBehindAStoppedServerIsHandedOverOrReported(t *testing.T) {
 		members[0].node.Abort() // nothing may depend on it now
 	} else {
 		require.ErrorIs(t, err, stele.ErrOutcomeUnknown)
-		require.ErrorContains(t, err, "the hand-over of node-0 has not finished")
+		require.ErrorContains(t, err, "the hand-over of a has not finished")
 	}
 
 	writes.awaitMore(t)
