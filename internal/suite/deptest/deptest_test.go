@@ -163,7 +163,7 @@ func TestTopLevel(t *testing.T) {
 
 // beyondTheClock are the directories that are no part of a node: programs that
 // watch real ones, tests, and the clock itself.
-var beyondTheClock = []string{"internal/clock/", "internal/suite/deptest/", "internal/testkit/testcluster/", "internal/suite/campaign/", "internal/suite/shake/", "internal/bench/versus/", "internal/suite/release/", "topic/topictest/", "topic/internal/rig/", "topic/admin/", "internal/daemon/", "examples/"}
+var beyondTheClock = []string{"internal/clock/", "internal/suite/deptest/", "internal/testkit/testcluster/", "internal/suite/campaign/", "internal/suite/compare/", "internal/suite/shake/", "internal/bench/versus/", "internal/suite/release/", "topic/topictest/", "topic/internal/rig/", "topic/admin/", "internal/daemon/", "examples/"}
 
 // TestClock keeps the wall clock behind its seam.
 func TestClock(t *testing.T) {
