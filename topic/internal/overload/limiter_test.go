@@ -287,6 +287,24 @@ func TestOneCanceledCallWithALongDeadlineHoldsBackNoOther(t *testing.T) {
 	})
 }
 
+func TestManyCanceledCallsWithLongDeadlinesOnlyDelayAPatientOne(t *testing.T) {
+	run(t, func(t *testing.T, s *server) {
+		s.cancels = true
+		s.calls.Go(func() { s.offer(3*capacity, 10*time.Second, time.Second) })
+		time.Sleep(5 * time.Second)
+
+		for range 20 {
+			s.calls.Go(func() {
+				began := time.Now()
+				s.admit(t, 30*time.Second).Discard()
+				assert.Less(t, time.Since(began), 1500*time.Millisecond)
+			})
+			time.Sleep(73 * time.Millisecond)
+		}
+		require.Positive(t, s.monitor.Shed())
+	})
+}
+
 func TestTopicsTakeTurns(t *testing.T) {
 	run(t, func(t *testing.T, s *server) {
 		s.calls.Go(func() { s.offer(3*capacity, 15*time.Second, time.Second) })
