@@ -131,6 +131,7 @@ func (n *Node) report() (r status.Report) {
 // brief returns the part of the node's report on which moves depend.
 func (n *Node) brief() (b status.Brief) {
 	b.Stopping = n.stopping.Load()
+	b.Disposable = n.cfg.Disposable
 
 	p := n.parts.Load()
 	if p == nil {

@@ -74,6 +74,12 @@ func (f *Facts) anchorVotes() *raftlog.Change {
 		return nil
 	}
 
+	// The initial members of a fleet mark themselves disposable one by one, and the last are no fixed nodes.
+	// A vote that was taken for their sake would not return before the end of its member's probation.
+	if !f.enoughFixed(func(k *Known) bool { return !k.Liveness.Disposable && !k.Standing.Unmarked }) {
+		return nil
+	}
+
 	// A member of an older release would ask for its vote again, and get it.
 	voters := slices.DeleteFunc(f.otherVoters(), func(k *Known) bool { return !k.Standing.Managed || k.Standing.Unknown })
 	if len(voters) == 0 {
@@ -93,13 +99,20 @@ func (f *Facts) anchorVotes() *raftlog.Change {
 // exposed reports whether c has no majority without its disposable voters, although there are enough
 // fixed members to form one.
 func (f *Facts) exposed(c raftlog.ConfState) bool {
+	fixed := func(k *Known) bool { return !k.Liveness.Disposable }
+	return f.enoughFixed(fixed) && !f.quorum(c, fixed)
+}
+
+// enoughFixed reports whether the available members that count as fixed could form a majority.
+func (f *Facts) enoughFixed(fixed func(*Known) bool) bool {
 	available := 0
 	for i := range f.Members {
-		if l := f.Members[i].Liveness; !l.Disposable && !l.Observer && !l.Down() && !l.Draining() {
+		k := &f.Members[i]
+		if l := k.Liveness; fixed(k) && !l.Observer && !l.Down() && !l.Draining() {
 			available++
 		}
 	}
-	return available > f.fewestVoters()/2 && !f.quorum(c, func(k *Known) bool { return !k.Liveness.Disposable })
+	return available > f.fewestVoters()/2
 }
 
 // mayTakeVote reports whether the standby s may take k's vote for the sake of zones.

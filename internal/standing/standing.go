@@ -39,10 +39,12 @@ type Facts struct {
 	Age time.Duration `json:",omitempty"`
 	// Stopping says that a disposable member was told to stop, whether or not it can leave.
 	Stopping bool `json:",omitempty"`
+	// Disposable is the member's setting, which the metadata records later. Older releases leave it out.
+	Disposable bool `json:",omitempty"`
 }
 
 // Standing is what follows from the Facts of a disposable member. The zero value restricts nothing.
-// It is that of fixed members, and of releases up to 0.6.1.
+// It is that of members that are known to be fixed, and of releases up to 0.6.1.
 type Standing struct {
 	// Managed says that the member knows these rules, so it does not wait for a vote that they withhold.
 	Managed   bool
@@ -50,9 +52,13 @@ type Standing struct {
 	Probation bool
 	Recent    bool // it is on probation, and has less than half of the oldest member's age
 	Unknown   bool // it has not reported, and is taken for recent
+
+	// Unmarked is the only field for a member that the metadata does not mark as disposable. It says that
+	// the mark may be yet to come: the member reports that it is disposable, or has not reported.
+	Unmarked bool
 }
 
-// Members has the Standing of each disposable member.
+// Members has the Standing of each member that is or may be disposable.
 type Members map[raftlog.NodeID]Standing
 
 // Of judges the members by the facts that they have reported.
@@ -67,6 +73,10 @@ func Of(members []metastore.Member, reported map[raftlog.NodeID]Facts) Members {
 	all := Members{}
 	for _, m := range members {
 		facts, known := reported[m.Node]
+		if !m.Liveness.Disposable && (facts.Disposable || !known) {
+			all[m.Node] = Standing{Unmarked: true}
+		}
+
 		olderRelease := known && facts.Age == 0
 		if !m.Liveness.Disposable || olderRelease {
 			continue
