@@ -115,7 +115,8 @@ type Config struct {
 	RebuildAfter time.Duration
 	// CopyRate limits the bytes per second that this node receives to move, rebuild and repair
 	// partition replicas, and separately those that it sends. It does not limit the replication of
-	// new records. Default 64 MiB, 1 KiB to 64 GiB.
+	// new records. A copy that retention has overtaken may exceed it by its partition's write
+	// rate, so that the copy ends. Default 64 MiB, 1 KiB to 64 GiB.
 	CopyRate int64
 	// Zone names the node's failure domain, such as a rack or an availability zone, with
 	// the same characters as Name. The replicas of a partition are spread over as many

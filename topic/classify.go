@@ -75,7 +75,7 @@ func Classify(ctx context.Context, n *permit.Needs, method string, req []byte, q
 		archiving.Classify(n, req)
 
 	case wire.MethodTransfer, wire.MethodLeft, wire.MethodClock, wire.MethodSums, move.MethodProgress, move.MethodDisk,
-		wire.MethodFill, wire.MethodFrames, wire.MethodAside:
+		wire.MethodFill, wire.MethodGrowth, wire.MethodFrames, wire.MethodAside:
 		n.MembersOnly()
 	}
 }

@@ -109,7 +109,7 @@ type Config struct {
 	FirstReplica storage.ReplicaID
 	// FillBytesPerSecond limits the total rate at which this node receives log copies for new
 	// replicas, and separately the rate at which it sends them: 1 KiB to 64 GiB. Default 64
-	// MiB.
+	// MiB. A copy that retention has overtaken may use its partition's write rate in addition.
 	FillBytesPerSecond int64
 	// VerifyInterval is how often all local partition and metadata logs are read and verified:
 	// 1 min to 10,000 h. Default 24 h.

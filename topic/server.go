@@ -53,6 +53,7 @@ func Calls() map[string]uint64 {
 		move.MethodProgress:   5,
 		archiving.Method:      6,
 		move.MethodDisk:       since.FreeSpace,
+		wire.MethodGrowth:     9, // optional: the first releases of that version refuse it
 	}
 }
 
@@ -77,6 +78,7 @@ func (m *Manager) calls() map[string]func(context.Context, *replica, byte, []byt
 		wire.MethodLeft:     m.removals.serveLeft,
 		wire.MethodClock:    m.serveClock,
 		wire.MethodSums:     m.server.serveSums,
+		wire.MethodGrowth:   m.server.serveGrowth,
 		wire.MethodClose:    m.deleter.serveClose,
 		methodFeature:       m.serveFeature,
 		methodAwait:         m.serveAwait,
@@ -519,4 +521,8 @@ func decodeFetched(resp []byte) (f partition.Fetched, err error) {
 
 func (s *server) serveSums(ctx context.Context, r *replica, _ byte, body []byte) ([]byte, error) {
 	return s.m.repairer.ServeSums(ctx, &r.Replica, body)
+}
+
+func (s *server) serveGrowth(_ context.Context, r *replica, _ byte, body []byte) ([]byte, error) {
+	return s.m.bootstrap.ServeGrowth(&r.Replica, body)
 }

@@ -237,6 +237,8 @@ func (m *Manager) report() (r status.Report) {
 		}
 	}
 
+	r.Problems = append(r.Problems, m.bootstrap.Problems()...)
+
 	r.Outlook = m.outlook.Load()
 	if r.Outlook != nil && len(r.Outlook.NoRoom) > 0 {
 		r.Problems = append(r.Problems, problem.NoRoomForCopies.Of(problem.Subject{}, r.Outlook.Space))

@@ -157,6 +157,8 @@ func ForeignRequest(method string, i storage.Incarnation, partition uint32, g st
 		return wire.EncodeTransfer(a, r), nil
 	case wire.MethodLeft:
 		return wire.EncodeLeft(a, g, r, wire.CopyEnd{}), nil
+	case wire.MethodGrowth:
+		return wire.EncodeGrowthRequest(a, r, wire.LogEnd{}), nil
 	case wire.MethodSums:
 		return binary.LittleEndian.AppendUint64(a.Append(nil, 0), 0), nil
 	case wire.MethodFill, wire.MethodFrames, wire.MethodAside:

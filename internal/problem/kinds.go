@@ -66,6 +66,7 @@ var sections = []struct {
 		ReplicationStalled,
 		PartitionsEndangered,
 		MoveStuck,
+		CopyOvertaken,
 	}},
 	{heading: "Stores and state machines", kinds: []*Kind{
 		StoreUnavailable,

@@ -133,6 +133,13 @@ var (
 		Advice: "Start the nodes that hold the affected partitions. " +
 			"Once a partition is able to cancel its stuck move, the cluster plans the move again.",
 	}
+	CopyOvertaken = &Kind{
+		Code:  "copy_overtaken",
+		Title: "Node {node} copies a partition of {topic} more slowly than the partition is written",
+		Advice: "Write less to the topic, or give this node and the partition's other nodes a faster disk or link. " +
+			"If those have capacity to spare, raise `CopyRate` on the nodes to more than the partition's write rate. " +
+			"The problem ends a minute after the copy has finished.",
+	}
 )
 
 // Problems with stores and state machines.

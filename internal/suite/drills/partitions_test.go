@@ -4,6 +4,7 @@ package drills
 
 import (
 	"context"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -18,6 +19,7 @@ import (
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/pipenet"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/transport"
@@ -31,6 +33,8 @@ var partitionDrills = []drill{{
 		node := recoverAlone(t).Node(0)
 		return node, func() { require.NoError(t, node.DeleteTopic(t.Context(), "t")) }
 	},
+}, {
+	code: "copy_overtaken", subject: topicT, detail: "partition 0", skip: longtest.Skip, cause: copyOverThinLink,
 }, {
 	code: "partitions_unreported", subject: topicT, cause: failReports(transport.ErrUnreachable),
 }, {
@@ -94,6 +98,39 @@ var partitionDrills = []drill{{
 		}
 	},
 }}
+
+// copyOverThinLink moves a replica to a node whose link is slower than the partition's writes.
+func copyOverThinLink(t *testing.T) (*stele.Node, func()) {
+	const bytesPerSecond = 64 << 10
+
+	var pipes pipenet.Network
+	c := startSimulated(t, 3, func(cfg *stele.Config) {
+		cfg.Listener = pipes.Listen(cfg.Transport.Addr())
+		cfg.Dialer = pipes.DialFrom(cfg.Transport.Addr())
+		cfg.Transport = nil
+		cfg.NoRebalance = true
+	})
+	f := feature.On(t, c.Node(0))
+	created := f.Create("t", stele.TopicConfig{Replicas: 1, Retention: stele.Retention{Bytes: 20 * bytesPerSecond}})
+	from := slices.IndexFunc(c.Node(0).Members(), func(m stele.Member) bool { return m.Node == created.Partitions[0].Replicas[0].Node })
+	to := (from + 1) % c.Size()
+
+	producer, err := c.Node(from).NewProducer(stele.ProducerConfig{})
+	require.NoError(t, err)
+	go func() {
+		for testcluster.SleepIn(t.Context(), time.Second/4) {
+			_, _ = producer.Produce(t.Context(), "t", feature.Padded("a", bytesPerSecond/4)) // it is only load
+		}
+	}()
+	c.Sleep(30 * time.Second)
+
+	pipes.SetLink(c.Member(to).Addr, pipenet.Link{BitsPerSecond: 8 * bytesPerSecond / 2})
+	require.NoError(t, c.Node(from).MoveReplica(t.Context(), stele.TopicPartition{Topic: "t"}, c.Member(from).Name, c.Member(to).Name))
+	return c.Node(to), func() {
+		pipes.SetLink(c.Member(to).Addr, pipenet.Link{})
+		c.Eventually(func() bool { return len(c.Node(from).Status().Partitions) == 0 }, "the replica moves")
+	}
+}
 
 // produceIDs writes a record to topic "t" for each next ID, up to last.
 func produceIDs(ctx context.Context, p *stele.Producer, next *atomic.Int64, last int64) error {

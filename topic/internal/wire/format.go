@@ -41,6 +41,10 @@ import (
 //	topic.sums      22    8  from          the first entry of a segment
 //	                30    8  last          optional, from cluster version 9: requests one digest,
 //	                                       of the entries up to this one; from may be any entry
+//	topic.growth    22    8  replica       the requester, which is copying the log
+//	                30    8  segment       the log's end in the previous response: the first
+//	                38    8  bytes         entry of its last segment, and that segment's size;
+//	                                       both 0 in the first request
 //
 // A response encodes the operation's error, so that errors work over any transport:
 //
@@ -70,6 +74,9 @@ import (
 //	                                       the partition
 //	topic.sums       2   48  per segment from there on that was verified here, oldest
 //	                         first: its first entry (8), its last (8), its SHA-256
+//	topic.growth     2    8  segment       the log's end, as in the request
+//	                10    8  bytes
+//	                18    8  growth        bytes appended since the end in the request
 const (
 	MethodProduce  = "topic.produce"
 	MethodFetch    = "topic.fetch"
@@ -82,6 +89,7 @@ const (
 	MethodClock    = "topic.clock"
 	MethodTime     = "topic.time"
 	MethodSums     = "topic.sums"
+	MethodGrowth   = "topic.growth"
 
 	Version = 1
 

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -39,7 +40,8 @@ type Fill struct {
 	buf   []byte
 	state []byte // the snapshot bytes received so far
 
-	unstored bool // data received in this round of senders could not be stored
+	previous storage.Index // the entry after the last one of a copy that finished just before this one, or 0
+	unstored bool          // data received in this round of senders could not be stored
 
 	staged *storage.StagedLog // nil until a sender has described its log
 	start  storage.Index      // start index of staged
@@ -56,6 +58,18 @@ func (svc *Service) NewFill(r *local.Replica) *Fill { return &Fill{svc: svc, r: 
 // Run copies the log. It tries the leader's node and then the other replicas, in rounds, as long as
 // it makes progress.
 func (f *Fill) Run(ctx context.Context, leader storage.NodeID) error {
+	f.previous = f.svc.histories.begin(f.r)
+	err := f.run(ctx, leader)
+
+	var next storage.Index
+	if err == nil {
+		next = f.Cut.Last + 1
+	}
+	f.svc.histories.end(f.r, next)
+	return err
+}
+
+func (f *Fill) run(ctx context.Context, leader storage.NodeID) error {
 	var b backoff.Request
 	since := f.svc.Env.Clock.Now()
 	got := int64(0)
@@ -125,7 +139,15 @@ func (f *Fill) from(ctx context.Context, node storage.NodeID) error {
 	if f.staged != nil {
 		request.Next = f.staged.Next()
 	}
-	return f.svc.Request(ctx, node, wire.MethodFill, request, FillSilence, func(s io.Reader) error { return f.receive(ctx, s) })
+
+	var polling sync.WaitGroup
+	defer polling.Wait()
+	polls, stop := context.WithCancel(ctx)
+	defer stop()
+	extra := new(credit)
+	polling.Go(func() { f.pollGrowth(polls, node, extra) })
+
+	return f.svc.request(ctx, node, wire.MethodFill, request, FillSilence, extra, func(s io.Reader) error { return f.receive(ctx, s) })
 }
 
 // receive handles the messages of one sender.
@@ -207,6 +229,7 @@ func (f *Fill) begins(ctx context.Context, cut wire.FillCut) error {
 	f.state = nil
 	if f.staged != nil && cut.First != f.staged.Next() {
 		f.discard() // the sender has trimmed past the staged entries
+		f.svc.histories.overtaken(f.r)
 		return raftlog.Retry(wire.Malformed("log copy resumes at entry %d, not where it stopped", cut.First))
 	}
 
@@ -230,6 +253,12 @@ func (f *Fill) begins(ctx context.Context, cut wire.FillCut) error {
 	case cut.First != cut.Start.Index+1:
 		return wire.Malformed("log copy starts at entry %d, but its log at %d", cut.First, cut.Start.Index+1)
 	}
+
+	// The previous copy has finished, but the log was trimmed before raft could send the rest.
+	if f.previous != 0 && cut.First > f.previous {
+		f.svc.histories.overtaken(f.r)
+	}
+	f.previous = 0
 
 	return f.stage(ctx, st)
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"sync"
 	"sync/atomic"
 
 	"github.com/stelelog/stele/internal/clock"
@@ -23,6 +24,9 @@ type Service struct {
 	CheckSnapshot func(data []byte, i storage.Incarnation) (storage.Index, error)
 
 	FilledIn, FilledOut atomic.Uint64 // bytes
+
+	histories copyHistories // of the copies to this node
+	sending   sync.Map      // the receiver's storage.ReplicaID to the *credit of each copy from this node
 }
 
 // SendFill sends the log of r in response to q.
@@ -39,7 +43,11 @@ func (svc *Service) SendFill(ctx context.Context, r *local.Replica, q wire.FillR
 		}
 	}
 
-	w = svc.Paced(ctx, w)
+	extra := new(credit)
+	svc.sending.Store(q.Replica, extra)
+	defer svc.sending.CompareAndDelete(q.Replica, extra) // a later stream may have taken its place
+
+	w = pacedWriter{ctx, svc.Out, extra, w}
 	if err := wire.WriteFill(w, wire.FillIsCut, cut.Encode()); err != nil {
 		return err
 	}

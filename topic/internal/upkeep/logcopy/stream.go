@@ -27,18 +27,19 @@ func (svc *Service) Chunk() int { return int(min(svc.Out.Rate, wire.FillChunk)) 
 
 // Paced returns a writer to w that keeps to the node's rate limit, until ctx ends.
 func (svc *Service) Paced(ctx context.Context, w io.Writer) io.Writer {
-	return pacedWriter{ctx, svc.Out, w}
+	return pacedWriter{ctx, svc.Out, nil, w}
 }
 
 type pacedWriter struct {
 	ctx   context.Context
 	pacer *clock.Pacer
+	extra *credit // may be nil
 	to    io.Writer
 }
 
 func (w pacedWriter) Write(b []byte) (written int, err error) {
 	for part := range slices.Chunk(b, piece(w.pacer)) {
-		if err := w.pacer.Take(w.ctx, len(part)); err != nil {
+		if err := pace(w.ctx, w.pacer, w.extra, len(part)); err != nil {
 			return written, raftlog.Retry(err)
 		}
 
@@ -59,6 +60,19 @@ func (svc *Service) Request(
 	method string,
 	q wire.FillRequest,
 	silence time.Duration,
+	read func(io.Reader) error,
+) error {
+	return svc.request(ctx, node, method, q, silence, nil, read)
+}
+
+// request is Request, but may exceed the rate limit by what extra covers.
+func (svc *Service) request(
+	ctx context.Context,
+	node storage.NodeID,
+	method string,
+	q wire.FillRequest,
+	silence time.Duration,
+	extra *credit,
 	read func(io.Reader) error,
 ) error {
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -82,7 +96,7 @@ func (svc *Service) Request(
 		watchdog.Stop() // the sender is not to blame for this node's rate limit or disk
 
 		if err == nil {
-			err = svc.In.Take(ctx, n)
+			err = pace(ctx, svc.In, extra, n)
 		}
 		if err != nil && ctx.Err() != nil {
 			err = context.Cause(ctx)
