@@ -216,7 +216,9 @@ func (n *Node) AddPartitions(ctx context.Context, name string, total uint32) (To
 
 // DeleteTopic deletes a topic. When it returns nil, nothing more is appended to the topic and
 // its name is free. If a partition has no quorum, the outcome is Unknown: the topic rejects
-// records, and the deletion completes when the quorum returns.
+// records, and the deletion completes when the quorum returns. It also completes once the
+// partition's dead nodes are replaced under their names, or decommissioned with Force. Do that only
+// to nodes that have stopped: one that is cut off may go on acknowledging its own program's records.
 //
 // With a grace period ([WithGrace] or Config.DeleteGrace) the topic is soft-deleted, and
 // [Node.UndeleteTopic] can restore it until the period ends. It keeps its name, records and

@@ -23,7 +23,7 @@ import (
 //	                     and move their directories to quarantine.
 //
 // The seal keeps a leader with stale metadata from acknowledging a record after DeleteTopic has
-// returned.
+// returned. See delete_offline.go for partitions that cannot commit it.
 
 // A deleter deletes and undeletes topics, and finishes the operations that their callers abandoned.
 type deleter struct {
@@ -45,6 +45,9 @@ type deleter struct {
 // metastore.ErrTopicDeleting, or a Retry error while this node cannot learn the cluster's
 // time. If ctx ends or a partition has no quorum, the outcome is unknown, and a deletion that
 // has begun finishes in the background.
+//
+// A partition needs no quorum if it lacks one only because dead members were replaced or are
+// decommissioned with force. Such a member may still acknowledge records if it is only cut off.
 func (m *Manager) DeleteTopic(ctx context.Context, name string, opts ...DeleteOption) error {
 	ctx, end := m.trace.Begin(ctx, request.Operation{Name: OpDeleteTopic, Topic: name, Partition: -1})
 	grace := m.cfg.DeleteGrace
@@ -147,7 +150,7 @@ func (d *deleter) persist(ctx context.Context, what string, p metastore.Partitio
 }
 
 func (d *deleter) trySeal(ctx context.Context, a address, p metastore.Partition) error {
-	return d.m.callLeader(ctx, a, p, wire.MethodSeal, nil, func(r *replica) error { return extHost{d.m}.seal(ctx, r) })
+	return d.closeForDeletion(ctx, a, p, wire.MethodSeal, nil, func(r *replica) error { return extHost{d.m}.seal(ctx, r) })
 }
 
 func (d *deleter) serveSeal(ctx context.Context, r *replica, _ byte, _ []byte) ([]byte, error) {
@@ -191,23 +194,27 @@ const (
 )
 
 // run completes deletions whose caller gave up or whose node died, once they have been
-// pending for finishEvery. Every node runs it.
+// pending for finishEvery. It also deletes the hidden parts of deleted topics. Every node runs it.
 func (d *deleter) run() {
 	seen := map[unfinished]*retry{}
-	inactive := map[raftlog.Incarnation]metastore.Topic{}
+	pending := map[raftlog.Incarnation]metastore.Topic{}
+	hidden := hiddenParts{}
 	var cursor metastore.TopicCursor
 
 	clock.Loop(d.lifetime, d.cfg.Clock, d.cfg.Meta.CaughtUp(), func() clock.Wake {
 		_, changed := d.cfg.Meta.Watch()
 		changes, _ := d.cfg.Meta.TopicChanges(&cursor)
 		for _, c := range changes {
-			delete(inactive, c.Incarnation)
+			delete(pending, c.Incarnation)
 			if c.New != nil && c.New.State != metastore.TopicActive {
-				inactive[c.Incarnation] = *c.New
+				pending[c.Incarnation] = *c.New
 			}
 		}
+		for _, t := range hidden.update(d.cfg.Meta, changes) {
+			pending[t.Incarnation] = t
+		}
 
-		switch waiting, grace := d.finishDue(inactive, seen); {
+		switch waiting, grace := d.finishDue(pending, seen); {
 		case waiting:
 			return clock.Wake{After: finishEvery}
 		case grace:
@@ -219,13 +226,13 @@ func (d *deleter) run() {
 
 // finishDue concurrently retries the topics that are due, with backoff per topic. It reports
 // whether any is unfinished, and whether any is in its grace period.
-func (d *deleter) finishDue(inactive map[raftlog.Incarnation]metastore.Topic, seen map[unfinished]*retry) (waiting, grace bool) {
+func (d *deleter) finishDue(pending map[raftlog.Incarnation]metastore.Topic, seen map[unfinished]*retry) (waiting, grace bool) {
 	now := d.cfg.Clock.Now()
 	deleting := map[unfinished]bool{}
 
 	var group sync.WaitGroup
 	slots := make(chan struct{}, finishAtOnce)
-	for _, t := range inactive {
+	for _, t := range pending {
 		if t.State == metastore.TopicRetired && !d.graceOver(&t) {
 			grace = true
 			continue

@@ -45,7 +45,8 @@ import (
 //     fails its batches in flight, and uses a new ID for later ones.
 //   - Readers fail with ErrTopicDeleted. After an undelete, new ones see the same offsets.
 //   - A partition without a quorum keeps the topic retiring or restoring. The opposite call is
-//     still allowed.
+//     still allowed. The retire entry is skipped under the same conditions as a seal, but the
+//     restore entry never is, because a partition that was closed would stay so.
 //   - A forced recovery closes or reopens all partitions again. If it lost the deletion, the
 //     topic is active, and a write or UndeleteTopic reopens its partitions (see reopen).
 //     Partitions sealed by a lost deletion without a grace period stay sealed
@@ -321,6 +322,11 @@ func (d *deleter) whySealed(ctx context.Context, i storage.Incarnation) error {
 // replicas.
 func (d *deleter) closeAll(ctx context.Context, t *metastore.Topic, kind Kind, number uint64) error {
 	body := encodeClose(kind, number)
+	attempt := d.m.callLeader
+	if kind == KindRetire {
+		attempt = d.closeForDeletion
+	}
+
 	return eachPartition(t, func(a address, p metastore.Partition) error {
 		// persist retries every error, so an attempt that must not be repeated sets final and returns nil.
 		var final error
@@ -329,7 +335,7 @@ func (d *deleter) closeAll(ctx context.Context, t *metastore.Topic, kind Kind, n
 				return nil
 			}
 
-			err := d.m.callLeader(ctx, a, p, wire.MethodClose, body, func(r *replica) error { return r.close(ctx, kind, number) })
+			err := attempt(ctx, a, p, wire.MethodClose, body, func(r *replica) error { return r.close(ctx, kind, number) })
 			if errors.Is(err, ErrSealed) {
 				err = d.whySealed(ctx, t.Incarnation)
 				if errors.Is(err, errSealedForever) || errors.Is(err, errSuperseded) {
@@ -439,6 +445,8 @@ func (d *deleter) tryFinish(t *metastore.Topic) {
 
 	var err error
 	switch t.State {
+	case metastore.TopicActive:
+		err = d.deleteOrphan(ctx, t)
 	case metastore.TopicDeleting:
 		err = d.finishDelete(ctx, t)
 	case metastore.TopicRestoring:

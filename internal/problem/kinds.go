@@ -153,6 +153,7 @@ var variants = []*Kind{
 	HaltedByRestarts,
 	HaltedBySoleMember,
 	ClusterLost,
+	SystemTopicOffline,
 	KafkaNotCommitting,
 	RecurringJobsWaiting,
 	JobsTimingOut,

@@ -70,6 +70,12 @@ var (
 	}
 )
 
+// regainMajority is the advice for offline partitions whose data is needed.
+const regainMajority = "Run `stele partitions -topic {topic} -local` to see which nodes hold these partitions. " +
+	"Start those nodes, if they still have their disks. " +
+	MajorityLost +
+	" Force a recovery or restore a backup only if a majority of the disks is lost."
+
 // Problems with partitions.
 var (
 	PartitionsLost = &Kind{
@@ -83,11 +89,13 @@ var (
 		Code:     "partitions_offline",
 		Critical: true,
 		Title:    "Topic {topic} has partitions without a leader or a majority",
-		Advice: "Run `stele partitions -topic {topic} -local` to see which nodes hold these partitions. " +
-			"Start those nodes, if they still have their disks. " +
-			MajorityLost +
-			" Force a recovery or restore a backup only if a majority of the disks is lost.",
+		Advice: regainMajority +
+			" If you can do without the whole topic, you need no recovery: run `stele delete -topic {topic} -grace 0`. " +
+			"The deletion waits until each lost node has been replaced under its name, or removed as shown in the detail. " +
+			"Make sure first that the node has really stopped.",
 	}
+	SystemTopicOffline = PartitionsOffline.variant("For a system topic, which cannot be deleted", regainMajority)
+
 	PartitionsUnreported = &Kind{
 		Code:  "partitions_unreported",
 		Title: "Topic {topic} has partitions whose leader has not reported its status",

@@ -100,6 +100,15 @@ func IsHidden(topic string) bool {
 	return ok && len(owner) == 2*len(storage.Incarnation{}) && strings.Trim(owner, "0123456789abcdef") == ""
 }
 
+// OwnerOf is the inverse of HiddenPart. ok is false if the topic is not hidden.
+func OwnerOf(topic string) (owner storage.Incarnation, ok bool) {
+	if !IsHidden(topic) {
+		return owner, false
+	}
+	_, _ = hex.Decode(owner[:], []byte(topic[len(PostponedPrefix):])) // IsHidden has checked it
+	return owner, true
+}
+
 type key struct{}
 
 // Permit returns a context whose calls may write to reserved topics.

@@ -142,6 +142,10 @@ func (c Copy) State() State {
 // Serves reports whether the copy can be part of a majority while another node restarts.
 func (s State) Serves() bool { return s >= Draining }
 
+// ForcedOut reports whether an operator has given up a dead member and its copies, by forcing its decommission
+// or by replacing it. Only a replaced member is marked as leaving while it still has replicas.
+func ForcedOut(l metastore.Liveness) bool { return l.Dead && (l.Departure.Forced() || l.Leaving()) }
+
 // Majority reports whether most of a group's copies satisfy ok.
 func Majority[C comparable](copies []C, ok func(C) bool) bool {
 	n := 0

@@ -136,6 +136,7 @@ func topicProblems(t *metastore.Topic, partitions map[storage.GroupID]*Partition
 	fault := ""
 	missing := map[string]bool{}
 	stopping := map[string]bool{}
+	dead := map[string]bool{} // of offline partitions
 	for _, place := range t.Partitions {
 		p := partitions[place.Group]
 		opening := isNew[place.Group] && p.nodesUp && len(p.Faults) == 0
@@ -145,6 +146,12 @@ func topicProblems(t *metastore.Topic, partitions map[storage.GroupID]*Partition
 
 		for _, name := range p.missing {
 			missing[name] = true
+		}
+
+		if p.State == Offline {
+			for _, name := range p.dead {
+				dead[name] = true
+			}
 		}
 
 		for _, name := range p.stopping {
@@ -178,6 +185,15 @@ func topicProblems(t *metastore.Topic, partitions map[storage.GroupID]*Partition
 		// No other problem names a node that answers the survey, but whose batched raft messages are lost.
 		if k == problem.PartitionsUnderReplicated && len(missing) > 0 {
 			detail += " No response from the replicas on " + strings.Join(slices.Sorted(maps.Keys(missing)), ", ") + "."
+		}
+
+		if k == problem.PartitionsOffline && t.IsSystem() {
+			k = problem.SystemTopicOffline
+		}
+		if k == problem.PartitionsOffline {
+			for _, name := range slices.Sorted(maps.Keys(dead)) {
+				detail += " If you delete the topic because " + name + " is lost, then run `stele decommission -name " + name + " -force`."
+			}
 		}
 		all = append(all, k.Of(problem.Subject{Topic: t.Name}, detail))
 	}

@@ -129,6 +129,7 @@ type Partition struct {
 	Faults []string
 
 	missing  []string // the members whose replicas are down
+	dead     []string // those of them that are marked dead, unless their names now mean other nodes
 	stopping []string // the stopping members, if the majority depends on their disks
 	followed bool     // some replica knows a leader
 	nodesUp  bool     // the nodes of all replicas respond
@@ -192,6 +193,9 @@ func (p *Partition) nameAbsent(replicas []metastore.Assignment, members map[stor
 		switch states[i] {
 		case standing.Down:
 			p.missing = append(p.missing, m.Name)
+			if m.Liveness.Dead && !m.nameTaken(members) {
+				p.dead = append(p.dead, m.Name)
+			}
 		case standing.Stopping:
 			p.stopping = append(p.stopping, m.Name)
 		}
@@ -200,6 +204,16 @@ func (p *Partition) nameAbsent(replicas []metastore.Assignment, members map[stor
 	if standing.Majority(states, standing.State.Serves) {
 		p.stopping = nil
 	}
+}
+
+// nameTaken reports whether a later node has m's name, so that commands take the name for that node.
+func (m *Member) nameTaken(members map[storage.NodeID]*Member) bool {
+	for _, o := range members {
+		if o.Name == m.Name && (o.Node > m.Node || o.Node == 0) {
+			return true
+		}
+	}
+	return false
 }
 
 // assess sets the state of a partition and its replicas. The leader's view takes precedence, because it may

@@ -2,12 +2,15 @@ package departure
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/reserved"
+	"github.com/stelelog/stele/internal/standing"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
@@ -31,7 +34,8 @@ type Planner struct {
 // A Plan holds the moves that empty a node.
 type Plan struct {
 	topic.Plan
-	noMajority []record.TopicPartition // the node's partitions without a live majority
+	noMajority []record.TopicPartition // the node's partitions without a live majority, unless they are being deleted
+	undeleted  []record.TopicPartition // the node's partitions whose deletion waits for a node that is down
 	changes    uint64                  // the metadata's change counter
 	made       time.Time
 	took       time.Duration
@@ -67,10 +71,10 @@ func (p *Planner) Plan(meta *metastore.Store, node raftlog.NodeID, fresh bool) P
 	members := meta.Members()
 	topics := meta.Topics()
 	plan := Plan{
-		Plan:       topic.PlannedDrain(members, topics, node),
-		noMajority: withoutMajority(members, topics, node),
-		changes:    changes,
+		Plan:    topic.PlannedDrain(members, topics, node),
+		changes: changes,
 	}
+	plan.noMajority, plan.undeleted = withoutMajority(members, topics, node)
 	plan.made = clock.System().Now()
 	plan.took = plan.made.Sub(now)
 	d.plans[node] = plan
@@ -78,29 +82,51 @@ func (p *Planner) Plan(meta *metastore.Store, node raftlog.NodeID, fresh bool) P
 }
 
 // withoutMajority returns the partitions on node that cannot be moved because they have no majority of
-// live replicas.
-func withoutMajority(members []metastore.Member, topics []metastore.Topic, node raftlog.NodeID) (partitions []record.TopicPartition) {
-	alive := map[raftlog.NodeID]bool{}
-	for i := range members {
-		alive[members[i].Node] = !members[i].Liveness.Down()
+// live replicas. Those that are being deleted need no move, and are returned only if their deletion waits.
+func withoutMajority(members []metastore.Member, topics []metastore.Topic, node raftlog.NodeID) (kept, undeleted []record.TopicPartition) {
+	liveness := map[raftlog.NodeID]metastore.Liveness{}
+	for _, m := range members {
+		liveness[m.Node] = m.Liveness
 	}
+	onNode := func(a metastore.Assignment) bool { return a.Node == node }
+	alive := func(a metastore.Assignment) bool { l, ok := liveness[a.Node]; return ok && !l.Down() }
+	awaited := func(a metastore.Assignment) bool { return !alive(a) && !standing.ForcedOut(liveness[a.Node]) }
 
+	// A deletion waits until its lost nodes are forced out, so it must not keep that from starting.
+	mayBeForcedOut := liveness[node].Down() && !liveness[node].Draining()
+
+	deleting := beingDeleted(topics)
 	for _, t := range topics {
 		for i, part := range t.Partitions {
-			here := false
-			live := 0
-			for _, a := range part.Replicas {
-				here = here || a.Node == node
-				if alive[a.Node] {
-					live++
-				}
+			if !slices.ContainsFunc(part.Replicas, onNode) || standing.Majority(part.Replicas, alive) {
+				continue
 			}
-			if here && live <= len(part.Replicas)/2 {
-				partitions = append(partitions, record.TopicPartition{Topic: t.Name, Partition: uint32(i)})
+
+			at := record.TopicPartition{Topic: t.Name, Partition: uint32(i)}
+			switch {
+			case !deleting[t.Incarnation]:
+				kept = append(kept, at)
+			case !mayBeForcedOut && slices.ContainsFunc(part.Replicas, awaited):
+				undeleted = append(undeleted, at)
 			}
 		}
 	}
-	return partitions
+	return kept, undeleted
+}
+
+// beingDeleted returns the topics whose deletion is irreversible, and the hidden parts that will follow them.
+func beingDeleted(topics []metastore.Topic) map[raftlog.Incarnation]bool {
+	kept := map[raftlog.Incarnation]bool{}
+	for _, t := range topics {
+		kept[t.Incarnation] = t.State.Kept()
+	}
+
+	deleting := map[raftlog.Incarnation]bool{}
+	for _, t := range topics {
+		owner, hidden := reserved.OwnerOf(t.Name)
+		deleting[t.Incarnation] = !t.State.Kept() || (hidden && !kept[owner])
+	}
+	return deleting
 }
 
 // Block returns an obstacle if replicas in plan cannot be moved or have no target.
@@ -110,8 +136,17 @@ func (plan Plan) Block() (membership.Block, bool) {
 			Code: membership.BlockMajority,
 			Reason: fmt.Sprintf(
 				"%d partitions cannot be moved because they have no majority of live replicas (%s): "+
-					"restart their nodes, or see PlanRecovery if those are permanently lost",
+					"restart their nodes; if those are permanently lost, delete the topics without a grace period, or see PlanRecovery",
 				len(plan.noMajority), FormatPartitions(plan.noMajority)),
+		}, true
+	}
+	if len(plan.undeleted) > 0 {
+		return membership.Block{
+			Code: membership.BlockMajority,
+			Reason: fmt.Sprintf(
+				"%d partitions that are being deleted wait for nodes that are down (%s): "+
+					"restart those nodes, or decommission each with force if it is permanently lost",
+				len(plan.undeleted), FormatPartitions(plan.undeleted)),
 		}, true
 	}
 

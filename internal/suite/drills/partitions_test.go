@@ -22,6 +22,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/pipenet"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/transport"
 )
 
@@ -32,6 +33,23 @@ var partitionDrills = []drill{{
 	cause: func(t *testing.T) (*stele.Node, func()) {
 		node := recoverAlone(t).Node(0)
 		return node, func() { require.NoError(t, node.DeleteTopic(t.Context(), "t")) }
+	},
+}, {
+	code: "partitions_offline", subject: topicT,
+	cause: func(t *testing.T) (*stele.Node, func()) { // the only disk of a partition was replaced
+		c := loseOnlyReplica(t)
+		c.Wipe(2)
+		c.Start(2)
+		require.NoError(t, c.Node(2).WaitInSync(feature.On(t, c.Node(2)).Within(2*time.Minute)))
+		return c.Node(0), func() { giveUp(c, true) }
+	},
+}, {
+	code: "partitions_offline", subject: topicT, detail: "because node-2 is lost",
+	cause: func(t *testing.T) (*stele.Node, func()) { // its machine is gone, and the new one has another name
+		c := loseOnlyReplica(t)
+		c.Start(c.Add())
+		c.Sleep(40 * time.Second) // until it is marked dead
+		return c.Node(0), func() { giveUp(c, false) }
 	},
 }, {
 	code: "copy_overtaken", subject: topicT, detail: "partition 0", skip: longtest.Skip, cause: copyOverThinLink,
@@ -98,6 +116,34 @@ var partitionDrills = []drill{{
 		}
 	},
 }}
+
+// loseOnlyReplica kills node 2 of three, which has the only replica of a partition of a topic "t".
+func loseOnlyReplica(t *testing.T) *testcluster.Cluster {
+	c := startSimulated(t, 3, func(cfg *stele.Config) { cfg.DeleteGrace = 24 * time.Hour })
+	feature.On(t, c.Node(0)).Create("t", stele.TopicConfig{Partitions: 3, Replicas: 1})
+	c.Kill(2)
+	return c
+}
+
+// giveUp runs the commands that partitions_offline prints for a topic that may be lost. Nothing may wait
+// for the topic or the lost node afterwards. replaced says whether a new node has the lost node's name.
+func giveUp(c *testcluster.Cluster, replaced bool) {
+	t := c.T
+	node := c.Node(0)
+	deletion := printed(t, node, "partitions_offline", "delete")[0]
+
+	if replaced {
+		require.NotContains(t, runCommand(t, node, "health").stdout, "-force", "it would remove the new node")
+		mustRun(t, node, deletion)
+	} else {
+		require.NotZero(t, runCommand(t, node, deletion).status, "the node may only be cut off")
+		mustRun(t, node, printed(t, node, "partitions_offline", "decommission")...)
+	}
+
+	c.Eventually(func() bool { return len(node.Members()) == 3 }, "the lost member leaves")
+	feature.On(t, node).Create("t", stele.TopicConfig{})
+	require.True(t, virtual.Until(time.Minute, 5*time.Second, func() bool { return runCommand(t, node, "health").status == 0 }))
+}
 
 // copyOverThinLink moves a replica to a node whose link is slower than the partition's writes.
 func copyOverThinLink(t *testing.T) (*stele.Node, func()) {

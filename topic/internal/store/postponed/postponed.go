@@ -12,9 +12,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/binary"
-	"encoding/hex"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -24,9 +22,6 @@ import (
 	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/internal/shortage"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/deliver/outbox"
-	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 	"github.com/stelelog/stele/topic/internal/store/pebblestore"
 	"github.com/stelelog/stele/topic/internal/store/rsm"
@@ -182,24 +177,19 @@ func (s *store) Query(_ context.Context, request []byte) ([]byte, error) {
 	})
 }
 
-// Run deletes the store once its topic is permanently deleted. Until then, it keeps the store's
-// replica count at the topic's: the store has the only copy of some records, and must not keep a
-// cluster from shrinking. It also completes the index.
+// Run keeps the store's replica count at its topic's: the store has the only copy of some records,
+// and must not keep a cluster from shrinking. It also completes the index. Package topic deletes the
+// store after its topic.
 func (s *store) Run(ctx context.Context) {
 	var indexing sync.WaitGroup
 	defer indexing.Wait()
 	indexing.Go(func() { s.backfill(ctx) })
 
-	var owner ext.Partition
-	id, err := hex.DecodeString(strings.TrimPrefix(s.env.Topic.Name, reserved.PostponedPrefix))
-	if err != nil || copy(owner.Incarnation[:], id) != len(owner.Incarnation) {
+	owner, ok := reserved.OwnerOf(s.env.Topic.Name)
+	if !ok {
 		return
 	}
 	for clock.Sleep(ctx, s.env.Clock, checkOwner+s.env.Standby(), nil) == nil {
-		if outbox.ProvenDead(ctx, s.env.Meta, owner) {
-			_ = s.env.Topics.DeleteTopic(ctx, s.env.Topic.Name, topic.WithGrace(0)) // repeated if it has not begun
-		} else {
-			_ = s.env.Meta.CopyReplicas(ctx, s.env.Topic.Incarnation, owner.Incarnation) // repeated if it fails
-		}
+		_ = s.env.Meta.CopyReplicas(ctx, s.env.Topic.Incarnation, owner) // repeated if it fails
 	}
 }
