@@ -42,7 +42,8 @@ var (
 // a life that is over; networks break in one direction or both; topics come and
 // go; opens fail, clocks jump, and files are damaged while another replica lags.
 // The configuration is drawn too. Between the steps, nodes crash in mid-write and
-// file operations fail: see crashes_test.go.
+// file operations fail: see crashes_test.go. Most programs also delete a topic whose
+// partitions are offline: see offline_test.go.
 // All the while what every node does in every group is held against what all
 // did before (testcluster's history), and at the end, when all is healed, the
 // members are those that the program says, each votes or stands by, nothing that
@@ -193,6 +194,7 @@ func runProgram(t *testing.T, seed uint64) {
 		if grows {
 			p.growAndWipeFounder()
 		}
+		offline := newOfflineDeletion(p)
 		for _, n := range steps {
 			p.rng = rand.New(rand.NewPCG(seed, uint64(n)+1))
 			if hasQuiet && p.rng.IntN(3) == 0 {
@@ -201,6 +203,7 @@ func runProgram(t *testing.T, seed uint64) {
 			p.step(n)
 			p.writeOversized(n)
 			p.interrupt()
+			offline.follow(n)
 			require.Empty(c.T, c.Violations(), "seed %d, step %d", seed, n)
 		}
 		cues.endSlowSyncs()
