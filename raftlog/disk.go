@@ -40,10 +40,11 @@ func (h *Host) backed(full *DiskFullError) int64 { return h.cfg.Store.BackedRese
 // such as those that delete a topic.
 const smallAppend = 512
 
-// hasDiskSpace reports whether a follower may accept entries of size bytes, and counts them if
+// hasDiskSpace reports whether a follower may accept the size bytes of entries in m, and counts them if
 // so.
-func (g *Group) hasDiskSpace(entries []*pb.Entry, size int64) bool {
+func (g *Group) hasDiskSpace(m *pb.Message, size int64) bool {
 	h := g.host
+	entries := m.GetEntries()
 	full := h.full.Load()
 	small := size <= smallAppend
 	if full == nil || g.id == MetadataGroup || (small && !slices.ContainsFunc(entries, g.isDispensable)) {
@@ -51,10 +52,14 @@ func (g *Group) hasDiskSpace(entries []*pb.Entry, size int64) bool {
 	}
 
 	// Small records get half of the space that is kept for the metadata, because a new leader may need
-	// this follower for its first commit. They count twice, as in room.
+	// this follower for its first commit. They count twice, as in room. Larger ones get only half of that
+	// half, or a busy topic would leave nothing for them.
 	room := h.room(full)
-	if small {
+	switch {
+	case small:
 		room += h.backed(full) / 32
+	case len(entries) == 1 && mayOverdraw(entries[0], Term(m.GetTerm())):
+		room += h.backed(full) / 64
 	}
 	if size > room {
 		return false
@@ -93,8 +98,8 @@ func (h *Host) spaceForAppends() (refuses bool, room int64) {
 // While the disk is full, leaders reject proposals with full, except those that
 // GroupOptions.Essential allows, and transfer leadership to a voter with free space if there is
 // one. Reads and elections continue. Followers accept appends until three eighths of the
-// reserve are left (five sixteenths for small records, and a quarter for metadata and small
-// essential entries), and resume when space is freed.
+// reserve are left (down to five sixteenths for the records that a new leader needs, and a quarter
+// for metadata and small essential entries), and resume when space is freed.
 // These fractions refer to [storage.Store.BackedReserve]. With Config.Sleep, the leaders on other
 // nodes learn how much space is left, and reject the proposals that no quorum has space for.
 func (h *Host) SetDiskFull(full *DiskFullError) {

@@ -154,7 +154,7 @@ type resend struct {
 	sent    int   // tick
 	needs   int   // size of a later append for which its node lacked disk space, or 0
 
-	// The first entry of that append, if it alone is more than a small append, and the leader's term then.
+	// The first entry of that append, if mayOverdraw rules it out, and the leader's term then.
 	large     Index
 	largeTerm Term
 }
@@ -205,7 +205,7 @@ func (l *loop) repeatsTooSoon(g *Group, s *resend, prev Index) bool {
 func (l *loop) holdsBack(g *Group, to ReplicaID, prev Index) bool {
 	s := g.loop.resend(to)
 	if k := l.limitOf(g, to); k != nil && k.room.Load() < int64(max(s.needs, smallAppend)) {
-		// Without its small entries, a new leader would never commit, and so serve no reads.
+		// Without the entries that may overdraw it, a new leader would never commit, and so serve no reads.
 		tooLarge := s.large == prev+1 && s.largeTerm == g.loop.core.hard.Term
 		if tooLarge || !l.commitWaits(g) {
 			return true
@@ -234,7 +234,7 @@ func (l *loop) maySend(g *Group, m *pb.Message) bool {
 		entries := l.entriesForFullDisk(g, m.GetEntries())
 		if len(entries) == 0 {
 			s.needs = size
-			if len(m.GetEntries()[0].GetData()) > smallAppend {
+			if !mayOverdraw(m.GetEntries()[0], term) {
 				s.large = prev + 1
 				s.largeTerm = term
 			}

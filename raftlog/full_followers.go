@@ -24,6 +24,13 @@ func (g *Group) isDispensable(e *pb.Entry) bool {
 	return e.GetType() == pb.EntryNormal && len(e.GetData()) > 0 && !g.isEssential(e.GetData())
 }
 
+// mayOverdraw reports whether the leader of term may send e alone to a follower without room. A new leader
+// serves no reads until the entries of earlier terms are committed, so those need not be small.
+func mayOverdraw(e *pb.Entry, term Term) bool {
+	size := len(e.GetData())
+	return size <= smallAppend || (size <= overdraft && Term(e.GetTerm()) < term)
+}
+
 // commitWaits reports whether the leader of g has been unable to commit for an election timeout.
 func (l *loop) commitWaits(g *Group) bool { return g.loop.commitWatch.ticks >= l.h.cfg.ElectionTicks }
 
@@ -51,7 +58,8 @@ func (l *loop) followersLackRoom(g *Group, data []byte) bool {
 }
 
 // entriesForFullDisk returns the first of the entries that a follower gets although it has no room. They
-// make a small append, which it still accepts. Raft takes the others for lost, and sends them again.
+// make a small append or are a single entry, which it still accepts. Raft takes the others for lost, and sends
+// them again.
 func (l *loop) entriesForFullDisk(g *Group, entries []*pb.Entry) []*pb.Entry {
 	// Small records would use up the space that the follower needs for the metadata, from which it learns
 	// what to delete. It gets them only if the group does not commit without it.
@@ -61,6 +69,9 @@ func (l *loop) entriesForFullDisk(g *Group, entries []*pb.Entry) []*pb.Entry {
 	for i, e := range entries {
 		size += len(e.GetData())
 		if size > smallAppend {
+			if i == 0 && commitWaits && mayOverdraw(e, g.loop.core.hard.Term) {
+				return entries[:1]
+			}
 			return entries[:i]
 		}
 		if !commitWaits && g.isDispensable(e) {
@@ -70,7 +81,7 @@ func (l *loop) entriesForFullDisk(g *Group, entries []*pb.Entry) []*pb.Entry {
 	return entries
 }
 
-// sendRest sends, in further small appends, the entries that maySend has cut from m. Raft would resend them only
+// sendRest sends, in further appends, the entries that maySend has cut from m. Raft would resend them only
 // after a probe, so a follower that has missed a thousand records would keep the group waiting for a minute.
 func (l *loop) sendRest(g *Group, node NodeID, m *pb.Message, rest []*pb.Entry) {
 	for len(rest) > 0 && l.commitWaits(g) {

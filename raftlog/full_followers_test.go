@@ -170,6 +170,29 @@ func TestAFullFollowerCatchesUpOnSmallRecordsForANewLeader(t *testing.T) {
 	})
 }
 
+func TestAFullFollowerCatchesUpOnOrdinaryRecordsForANewLeader(t *testing.T) {
+	longtest.SkipSlow(t)
+	withFollowers(t, func(c *cluster, leader *node, followers []*node) {
+		records := slices.Repeat([]string{strings.Repeat("r", 2000), "small"}, 50)
+		records = append(records, strings.Repeat("r", 64<<10))
+		_, full := leaveBehind(c, leader, followers, records...)
+		c.within(5*election, "it has caught up", func() bool { return len(full.ledgers[2].snapshot()) == 1+len(records) })
+	})
+}
+
+func TestOrdinaryRecordsLeaveAFullFollowerSpaceForSmallOnes(t *testing.T) {
+	longtest.SkipSlow(t)
+	withFollowers(t, func(c *cluster, leader *node, followers []*node) {
+		_, full := leaveBehind(c, leader, followers, "small", strings.Repeat("r", 2000))
+		leaveRoom(-6<<20, full) // 21/64 of the reserve are left
+		virtual.Sleep(10 * election)
+		require.Equal(c.t, []string{"first", "small"}, full.ledgers[2].snapshot())
+
+		leaveRoom(0, full)
+		c.within(10*election, "it has caught up", func() bool { return len(full.ledgers[2].snapshot()) == 3 })
+	})
+}
+
 func TestSmallRecordsLeaveAFullFollowerSpaceForTheMetadata(t *testing.T) {
 	withFollowers(t, func(c *cluster, leader *node, followers []*node) {
 		_, full := leaveBehind(c, leader, followers, "small")

@@ -118,7 +118,7 @@ func (h *Host) handleMessages(from NodeID, frame []byte) {
 		if g := h.addresseeLocked(from, group, m); g == nil {
 			h.stats.messagesStray.Add(1)
 			strays = h.stray(strays, from, group, m)
-		} else if !g.admit(m.GetEntries(), int64(size)) {
+		} else if !g.admit(m, int64(size)) {
 			h.stats.messagesDropped.Add(1)
 		} else {
 			messages = append(messages, inboundMessage{group: g, m: m, size: int64(size), node: from})
@@ -171,7 +171,7 @@ func (h *Host) group(r ReplicaID) *Group {
 // admit counts size bytes of received entries against the limits, and reports whether they fit.
 // They fit in memory whenever nothing else is waiting. Uncommitted entries stop counting once
 // written, because it may take further appends to commit or truncate them.
-func (g *Group) admit(entries []*pb.Entry, size int64) bool {
+func (g *Group) admit(m *pb.Message, size int64) bool {
 	if size == 0 {
 		return true
 	}
@@ -182,7 +182,7 @@ func (g *Group) admit(entries []*pb.Entry, size int64) bool {
 	mine := g.unwritten.Load() + unapplied
 	all := stats.unwritten.Load()
 
-	if !g.hasDiskSpace(entries, size) {
+	if !g.hasDiskSpace(m, size) {
 		return false
 	}
 	groupFull := mine > 0 && mine+size > cfg.MaxUnwrittenBytes

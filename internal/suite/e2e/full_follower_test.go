@@ -19,10 +19,10 @@ import (
 
 // A new leader serves reads only after its first commit, for which it needs the full follower.
 func TestAStoreStaysReadableWithAFullFollowerAndADeadLeader(t *testing.T) {
-	for _, puts := range []int{1, 1000} {
-		t.Run(fmt.Sprint(puts, " puts"), func(t *testing.T) {
+	for _, c := range []struct{ puts, bytes int }{{1, 8}, {1000, 8}, {50, 2000}} {
+		t.Run(fmt.Sprint(c.puts, " puts of ", c.bytes, " bytes"), func(t *testing.T) {
 			longtest.SkipSlow(t)
-			if puts > 1 {
+			if c.puts > 1 {
 				longtest.Skip(t)
 			}
 			feature.Run(t, 3, func(f *feature.Fixture) {
@@ -36,15 +36,19 @@ func TestAStoreStaysReadableWithAFullFollowerAndADeadLeader(t *testing.T) {
 				require.NoError(t, err)
 
 				noise := stele.Record{Value: make([]byte, 64<<10)}
-				_, _ = rand.NewChaCha8([32]byte{}).Read(noise.Value)
+				random := rand.NewChaCha8([32]byte{})
+				_, _ = random.Read(noise.Value)
 				f.FillDisk(full)
 				for range 40 {
 					f.Write("busy", 0, noise)
 					virtual.Sleep(100 * time.Millisecond)
 				}
 
-				for i := range puts {
-					f.OK(store.Put(f.Ctx, "key", fmt.Append(nil, i+1)))
+				var value []byte
+				for range c.puts {
+					value = make([]byte, c.bytes)
+					_, _ = random.Read(value)
+					f.OK(store.Put(f.Ctx, "key", value))
 				}
 				virtual.Sleep(time.Minute) // the entries leave memory
 				f.Kill(leader)
@@ -52,7 +56,7 @@ func TestAStoreStaysReadableWithAFullFollowerAndADeadLeader(t *testing.T) {
 				began := time.Now()
 				entry, err := store.Get(f.Within(8*time.Second), "key")
 				require.NoError(t, err)
-				require.Equal(t, fmt.Sprint(puts), string(entry.Value))
+				require.Equal(t, value, entry.Value)
 				t.Log("the read took", time.Since(began))
 			}, func(cfg *stele.Config) {
 				cfg.DiskReserve = 16 << 20
