@@ -18,6 +18,7 @@ import (
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/admit"
 	"github.com/stelelog/stele/topic/internal/deliver/deadletter"
+	"github.com/stelelog/stele/topic/internal/ext"
 )
 
 // A record that waits for another attempt keeps its key busy, but no handler. Its partition is not
@@ -94,20 +95,22 @@ func (d *dispatcher) mayRetry(cause error) bool {
 func (d *dispatcher) judge(t *task, cause error) failure {
 	f := failure{cause: cause, hung: t.hung}
 	f.delay = backoff.Attempt(t.attempts+1, d.cfg.RetryDelay, d.cfg.MaxRetryDelay, d.service.env.Rand())
+	excused := d.service.env.Stop.Reason() != nil
 	d.site.Run(func() { // the error's methods are the host's code
-		// The stop of a node may have caused the error, so it uses up no attempt.
-		if d.service.env.Stop.Reason() != nil || errors.Is(cause, topic.ErrDraining) {
-			f.snoozed = true
-			return
-		}
-
+		excused = excused || errors.Is(cause, topic.ErrDraining)
 		f.permanent = errors.Is(cause, deadletter.ErrPermanent)
 		if p, ok := errors.AsType[deadletter.Postponement](cause); ok && !f.permanent {
 			f.delay, f.snoozed = p.Postpone()
 			f.shortened = p.Shortened()
 		}
 	})
-	if !f.snoozed {
+
+	switch {
+	case f.snoozed:
+	case excused: // the stop of a node may have caused the error, so it uses up no attempt
+		f.permanent = false
+		f.delay = max(f.delay, ext.MinExcusedDelay)
+	default:
 		t.attempts++
 	}
 	f.attempts = t.attempts

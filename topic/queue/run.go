@@ -19,6 +19,7 @@ import (
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/group"
 	"github.com/stelelog/stele/topic/internal/deliver/deadletter"
+	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
@@ -381,10 +382,11 @@ func (w *worker) decide(m Message, failure error, canceled bool) queuestate.Op {
 		return op
 	case stopping || draining: // Accept is refused long before the workers stop, so they need a delay
 		op.Kind = w.service.nackKind(true)
-		op.Wait = millis(m.timing.delay(m.Attempt, w.service.env.Rand()))
+		delay := m.timing.delay(m.Attempt, w.service.env.Rand())
 		if v != nil && !v.permanent {
-			op.Wait = millis(v.delay)
+			delay = v.delay
 		}
+		op.Wait = millis(max(delay, ext.MinExcusedDelay))
 		op.Cause = ""
 		w.warn("queue handler failed while a node stops; the attempt does not count", m, failure)
 		return op

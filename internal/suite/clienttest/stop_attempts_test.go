@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -233,6 +234,48 @@ func TestARefusalOfALeavingNodeUsesUpNoAttempt(t *testing.T) {
 		s.close()
 		require.Zero(s, s.finish())
 	})
+}
+
+// Such a failure uses up no attempt, so neither a growing delay nor MaxAttempts slows its retries down.
+func TestRetriesThatDoNotCountKeepTheirDistance(t *testing.T) {
+	for name, c := range map[string]struct {
+		err      error
+		min, max int // calls for the first job in three and a half seconds
+	}{
+		"a long delay": {queue.RetryAfter(time.Hour, stele.ErrDraining), 1, 1},
+		"no delay":     {queue.RetryAfter(0, stele.ErrDraining), 2, 4},
+		"permanent":    {queue.Permanent(stele.ErrDraining), 2, 4},
+	} {
+		t.Run(name, func(t *testing.T) {
+			feature.Run(t, 1, func(f *feature.Fixture) {
+				s := &stopScene{Fixture: f, node: f.Node(0)}
+				f.Create("jobs", stele.TopicConfig{Partitions: 1})
+				f.Create("letters", stele.TopicConfig{Partitions: 1})
+				f.Write("jobs", 0, record("job"))
+				must(s.node.CreateQueue(f.Ctx, "jobs", "q", stele.QueueConfig{DeadLetter: "letters", MaxAttempts: 1}))
+
+				fail := func(calls *atomic.Int64) func(context.Context) error {
+					return func(context.Context) error {
+						calls.Add(1)
+						virtual.Sleep(50 * time.Millisecond)
+						return c.err
+					}
+				}
+				var inQueue, inGroup atomic.Int64
+				s.work(queue.WorkConfig{}, fail(&inQueue))
+				s.consume(fail(&inGroup))
+
+				virtual.Sleep(3500 * time.Millisecond)
+				require.Empty(f, f.Read("letters"))
+				s.close()
+				s.workers.Wait()
+
+				calls := []int{int(inQueue.Load()), int(inGroup.Load())}
+				require.GreaterOrEqual(f, slices.Min(calls), c.min, calls)
+				require.LessOrEqual(f, slices.Max(calls), c.max, calls)
+			})
+		})
+	}
 }
 
 func TestAManualLoopLosesNoAttemptToShutdown(t *testing.T) {

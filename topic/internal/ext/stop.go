@@ -4,6 +4,7 @@ import (
 	"context"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
@@ -11,6 +12,10 @@ import (
 )
 
 var errClosing = raftlog.Retry(record.ErrClosed)
+
+// MinExcusedDelay is the least delay after a failure that does not count as an attempt. Such failures can go on for
+// a whole decommission, and neither a growing delay nor a limit of attempts would slow them down.
+const MinExcusedDelay = time.Second
 
 // A Stop is the time before Env.Life ends in which a node already refuses the host's calls, because it shuts
 // down or leaves its cluster. Handlers then fail for no fault of their records. So no failure counts as an
