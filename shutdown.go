@@ -83,6 +83,20 @@ func withoutEarlierCancel(ctx context.Context) (context.Context, context.CancelF
 	if ctx.Err() == nil {
 		return context.WithCancel(ctx)
 	}
+	return withOnlyDeadline(ctx)
+}
+
+// withoutRecall returns ctx, or only its values and deadline if it is that of a queue's handler on this node, which
+// has the node's Stop as a key. Close itself cancels such a context, and would then skip all that takes time.
+func (n *Node) withoutRecall(ctx context.Context) (context.Context, context.CancelFunc) {
+	p := n.parts.Load()
+	if p == nil || ctx.Err() != nil || ctx.Value(p.topics.Internals().Env().Stop) == nil {
+		return ctx, func() {}
+	}
+	return withOnlyDeadline(ctx)
+}
+
+func withOnlyDeadline(ctx context.Context) (context.Context, context.CancelFunc) {
 	if deadline, ok := ctx.Deadline(); ok {
 		return context.WithDeadline(context.WithoutCancel(ctx), deadline)
 	}
@@ -349,8 +363,11 @@ func (n *Node) Close(ctx context.Context) error {
 		return err
 	}
 
+	closing, cancel := n.withoutRecall(ctx)
+	defer cancel()
+
 	n.orderly.Store(true)
-	n.beginShutdown(ctx, func(p *parts) error { return p.host.Close(ctx) })
+	n.beginShutdown(closing, func(p *parts) error { return p.host.Close(closing) })
 	if err := n.guard.Wait(ctx, n.closed); err != nil {
 		return raftlog.Retry(fmt.Errorf("stele: the node is still closing: %w", err))
 	}

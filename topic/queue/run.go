@@ -185,7 +185,7 @@ func (w *worker) process(ctx context.Context, m Message) (failure error) {
 	}
 
 	env := &w.service.env
-	ctx, cancel := context.WithCancelCause(ctx)
+	ctx, cancel := context.WithCancelCause(context.WithValue(ctx, env.Stop, true)) // tells Close that the recall ends it
 	defer cancel(nil)
 	running, stop := context.WithCancel(env.Life)
 	defer stop()

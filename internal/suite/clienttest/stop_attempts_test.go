@@ -356,6 +356,27 @@ func TestWorkersResumeWhenADecommissionIsCanceled(t *testing.T) {
 	})
 }
 
+// Close itself ends that context, before it returns the jobs and transfers leadership.
+func TestAHandlerCanCloseItsNodeWithItsOwnContext(t *testing.T) {
+	nodeStop{nodes: 3}.run(t, func(s *stopScene) {
+		leader := s.Leader("jobs", 0)
+		s.node = s.Node(leader)
+		s.Via = (leader + 1) % 3
+
+		closed := make(chan error, 1)
+		s.work(queue.WorkConfig{}, func(ctx context.Context) error {
+			closed <- s.node.Close(ctx)
+			return nil
+		})
+		require.NoError(s, <-closed)
+
+		began := time.Now()
+		s.Write("jobs", 0, record("job"))
+		require.Less(s, time.Since(began), 100*time.Millisecond, "it has waited for an election")
+		require.Zero(s, s.finish())
+	})
+}
+
 // The jobs cannot be returned without a majority.
 func TestReturningJobsDoesNotHoldUpClose(t *testing.T) {
 	for name, c := range map[string]struct {
