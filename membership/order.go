@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/internal/nodename"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -164,7 +165,9 @@ func (o *Orders) callLeader(ctx context.Context, order []byte) (OrderAnswer, err
 			break
 		}
 
-		b, err := o.callNode(ctx, to, MethodOrder, order)
+		allowed, release := netaddr.AllowCall(ctx, o.Timeout)
+		b, err := o.callNode(allowed, to, MethodOrder, order)
+		release()
 		if err != nil {
 			return OrderAnswer{}, fmt.Errorf("membership: request to the leader, node %d: %w", to, err)
 		}

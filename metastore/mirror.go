@@ -14,6 +14,7 @@ import (
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -195,6 +196,8 @@ func (m *mirror) poll(ctx context.Context, q mirrorRequest, timeout time.Duratio
 	bounded, cancel := clock.WithTimeout(ctx, m.s.config.Clock, timeout)
 	defer cancel()
 	defer context.AfterFunc(m.s.lifetime, cancel)()
+	bounded, release := netaddr.AllowCall(bounded, timeout)
+	defer release()
 
 	q.since = m.s.machine.applied().Index
 	u, err := m.s.fetchUpdate(bounded, source, q)

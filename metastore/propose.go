@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -275,7 +276,9 @@ func (s *Store) attempt(ctx context.Context, data []byte, hint raftlog.NodeID, r
 	defer watching.Wait()
 	defer end(nil)
 
-	response, err := s.config.Caller.Call(ctx, node, MethodPropose, data)
+	allowed, release := netaddr.AllowCall(ctx, s.config.ProposeTimeout)
+	defer release()
+	response, err := s.config.Caller.Call(allowed, node, MethodPropose, data)
 	if err != nil {
 		return failedResponse(fmt.Errorf("metastore: propose at %s: %w", s.nameOf(node), withCause(ctx, err)))
 	}

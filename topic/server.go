@@ -12,6 +12,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -272,7 +273,9 @@ func (m *Manager) call(ctx context.Context, to storage.NodeID, method string, re
 
 	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, m.cfg.CallTimeout+extra)
 	defer cancel()
-	response, err := m.cfg.Caller.Call(ctx, to, method, request)
+	allowed, release := netaddr.AllowCall(ctx, m.cfg.CallTimeout+extra)
+	defer release()
+	response, err := m.cfg.Caller.Call(allowed, to, method, request)
 	if err == nil {
 		return response, nil
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/transport"
@@ -60,6 +61,8 @@ func (n *Network) callWatch(ctx context.Context, to raftlog.NodeID, timeout time
 
 	ctx, cancel := clock.WithTimeout(ctx, clock.System(), timeout)
 	defer cancel()
+	ctx, release := netaddr.AllowCall(ctx, timeout)
+	defer release()
 	return n.Transport.Call(ctx, addr, watchMethod, nil)
 }
 
