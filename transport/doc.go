@@ -42,8 +42,8 @@
 //	                                    caller <-- reader <==TCP== writer <-- queue <--'
 //
 // A connection belongs to the side that dialed it, so two communicating nodes have one in each
-// direction. The accepting side sends only responses and pings. See format.go for the wire
-// format.
+// direction. The accepting side sends only responses and pings. Responses go in order, and a large
+// one is dropped if its caller gives up while it is queued. See format.go for the wire format.
 //
 // # Authentication
 //

@@ -10,7 +10,7 @@ type item struct {
 	kind   frameKind
 	prefix []byte // small fields before the body
 	body   []byte // immutable
-	call   *call  // set for requests
+	call   *call  // set for requests, and for responses that can be withdrawn
 }
 
 // itemOverhead is added to each item's cost, so that a queue's byte limit also bounds the number

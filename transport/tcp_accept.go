@@ -118,11 +118,22 @@ type runningCalls struct {
 	mu     sync.Mutex
 	cancel map[uint64]context.CancelFunc
 	wg     sync.WaitGroup
+
+	// queued holds the large responses that the writer may not have reached, so that their callers can still
+	// withdraw them. oldest lists them in order.
+	queued map[uint64]*call
+	oldest []*call
 }
+
+// minWithdrawn is the size from which a response is worth withdrawing, in bytes.
+const minWithdrawn = 1 << 10
 
 // serveCalls serves calls until the connection closes and all its handlers have returned.
 func (t *TCP) serveCalls(c *conn, h guarded) {
-	running := &runningCalls{cancel: make(map[uint64]context.CancelFunc)}
+	running := &runningCalls{
+		cancel: make(map[uint64]context.CancelFunc),
+		queued: make(map[uint64]*call),
+	}
 	c.close(c.receive(t.cfg.MaxFrame+requestFields, func(kind frameKind, payload []byte) error {
 		switch kind {
 		case frameRequest:
@@ -154,14 +165,37 @@ func (r *runningCalls) begin(ctx context.Context, req request, limit int) (conte
 	return ctx, true
 }
 
-// interrupt cancels a call's context. The call counts as running until its handler returns.
+// interrupt cancels a call's context, or withdraws its response. The call counts as running until its
+// handler returns.
 func (r *runningCalls) interrupt(id uint64) {
 	r.mu.Lock()
 	cancel := r.cancel[id]
+	response := r.queued[id]
 	r.mu.Unlock()
+
 	if cancel != nil {
 		cancel()
 	}
+	if response != nil {
+		response.state.CompareAndSwap(callWaiting, callGivenUp)
+	}
+}
+
+// track returns the state of a response that is about to be queued.
+func (r *runningCalls) track(id uint64) *call {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	for len(r.oldest) > 0 && r.oldest[0].state.Load() != callWaiting {
+		delete(r.queued, r.oldest[0].id)
+		r.oldest[0] = nil
+		r.oldest = r.oldest[1:]
+	}
+
+	response := &call{id: id}
+	r.queued[id] = response
+	r.oldest = append(r.oldest, response)
+	return response
 }
 
 func (r *runningCalls) end(id uint64) {
@@ -215,6 +249,9 @@ func (t *TCP) execute(c *conn, h guarded, running *runningCalls, req request, si
 		// before sending the response, so that it does not count against the caller's next
 		// call.
 		reserved := c.out.reserve(ctx, &it)
+		if reserved && len(it.body) >= minWithdrawn {
+			it.call = running.track(req.id)
+		}
 		running.end(req.id)
 		c.quota.endCall()
 		if reserved {

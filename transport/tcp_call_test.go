@@ -239,3 +239,51 @@ func TestTCPUnreadRefusalsAreBounded(t *testing.T) {
 		require.True(t, hungUp)
 	})
 }
+
+// A response that is queued when its caller gives up does not cross the link. The others still do.
+func TestTCPQueuedResponsesAreWithdrawn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const size, count = 100 << 10, 50
+		p := newPipes()
+		var line *pausableConn
+		p.wrap = func(c net.Conn) net.Conn {
+			line = &pausableConn{Conn: c}
+			return line
+		}
+		a, b := p.tcp(t, "a:1"), p.tcp(t, "b:1")
+		start(t, a, "a", &host{})
+		start(t, b, "b", &host{call: func(context.Context, transport.Peer, string, []byte) ([]byte, error) {
+			return make([]byte, size), nil
+		}})
+		_, err := a.Call(t.Context(), "b:1", "m", nil)
+		require.NoError(t, err)
+
+		resume := make(chan struct{})
+		line.resume.Store(&resume)
+		heard := line.heard.Load()
+		impatient, giveUp := context.WithCancel(t.Context())
+		defer giveUp()
+
+		var calls sync.WaitGroup
+		var answered atomic.Int64
+		for i := range count {
+			ctx := impatient
+			if i%10 == 9 {
+				ctx = t.Context()
+			}
+			calls.Go(func() {
+				if response, _ := a.Call(ctx, "b:1", "m", nil); len(response) == size {
+					answered.Add(1)
+				}
+			})
+			synctest.Wait()
+		}
+
+		giveUp()
+		synctest.Wait()
+		close(resume)
+		calls.Wait()
+		require.EqualValues(t, count/10, answered.Load())
+		require.Less(t, line.heard.Load()-heard, int64((count/10+2)*size), "only the first response was being written already")
+	})
+}

@@ -48,7 +48,8 @@ const (
 	callGivenUp
 )
 
-// call is an outgoing Call. The goroutine that removes it from its link must set its result.
+// call is an outgoing Call. The goroutine that removes it from its link must set its result. The accepting
+// side uses only id and state, for a queued response.
 type call struct {
 	id    uint64
 	state atomic.Uint32
