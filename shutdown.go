@@ -90,7 +90,7 @@ func withoutEarlierCancel(ctx context.Context) (context.Context, context.CancelF
 // has the node's Stop as a key. Close itself cancels such a context, and would then skip all that takes time.
 func (n *Node) withoutRecall(ctx context.Context) (context.Context, context.CancelFunc) {
 	p := n.parts.Load()
-	if p == nil || ctx.Err() != nil || ctx.Value(p.topics.Internals().Env().Stop) == nil {
+	if p == nil || ctx.Err() != nil || ctx.Value(p.topics.Internals().Stop()) == nil {
 		return ctx, func() {}
 	}
 	return withOnlyDeadline(ctx)
@@ -409,7 +409,7 @@ func (n *Node) awaitCallbacks(ctx context.Context) (err error) {
 func (n *Node) beginShutdown(ctx context.Context, endHost func(*parts) error) {
 	p := n.parts.Load()
 	if p != nil {
-		p.topics.Internals().Env().Stop.Begin() // before a handler can see ErrClosed
+		p.topics.Internals().Stop().Begin() // before a handler can see ErrClosed
 	}
 
 	n.mu.Lock()
@@ -442,7 +442,7 @@ func (n *Node) recallJobs(ctx context.Context, p *parts) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	defer context.AfterFunc(n.ctx, cancel)()
-	p.topics.Internals().Env().Stop.Recall(ctx)
+	p.topics.Internals().Stop().Recall(ctx)
 }
 
 // shutdown stops the node and releases its resources. endHost closes or aborts the raft host.

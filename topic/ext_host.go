@@ -43,11 +43,12 @@ type extServers struct {
 // extHost implements ext.Host.
 type extHost struct{ m *Manager }
 
+func (h extHost) Stop() *ext.Stop { return h.m.stopping }
+
 func (h extHost) Env() ext.Env {
 	c := &h.m.cfg
 	return ext.Env{
 		Life:        h.m.lifetime,
-		Stop:        h.m.stopping,
 		Node:        c.Node,
 		Meta:        c.Meta,
 		Clock:       c.Clock,

@@ -95,7 +95,7 @@ func (d *dispatcher) mayRetry(cause error) bool {
 func (d *dispatcher) judge(t *task, cause error) failure {
 	f := failure{cause: cause, hung: t.hung}
 	f.delay = backoff.Attempt(t.attempts+1, d.cfg.RetryDelay, d.cfg.MaxRetryDelay, d.service.env.Rand())
-	excused := d.service.env.Stop.Reason() != nil
+	excused := d.service.source.Stop().Reason() != nil
 	d.site.Run(func() { // the error's methods are the host's code
 		excused = excused || errors.Is(cause, topic.ErrDraining)
 		f.permanent = errors.Is(cause, deadletter.ErrPermanent)

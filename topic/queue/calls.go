@@ -180,7 +180,7 @@ func (q *Queue) abandon(cq *callQueue, c *call, cause error) error {
 	}
 	c.abandoned = true
 	q.callQueues.abandoned.Add(1)
-	q.service.env.Stop.AddHolders(1)
+	q.service.stop.AddHolders(1)
 	return raftlog.Unknown(cause)
 }
 
@@ -210,7 +210,7 @@ func (q *Queue) drive(p uint32, cq *callQueue) {
 		if spare, abandoned := q.answer(cq, calls, q.send(p, acks, limit)); abandoned > 0 {
 			q.service.host.Go(func() {
 				_ = q.settle(q.service.env.Life, queuestate.Release, 0, spare) // otherwise the leases expire
-				q.service.env.Stop.AddHolders(-abandoned)
+				q.service.stop.AddHolders(-abandoned)
 				q.callQueues.abandoned.Add(-abandoned)
 				q.callQueues.released.Broadcast()
 			})

@@ -103,7 +103,7 @@ func (q *Queue) ReceiveWithin(ctx context.Context, limit int, wait time.Duration
 	if messages, err = q.receive(ctx, limit, timer.C(), nil); len(messages) > 0 || err != nil {
 		return messages, err
 	}
-	if err := q.service.env.Stop.Reason(); err != nil {
+	if err := q.service.stop.Reason(); err != nil {
 		return nil, err
 	}
 
@@ -154,7 +154,7 @@ func (q *Queue) receive(ctx context.Context, limit int, timeout <-chan time.Time
 		}
 
 		h.set(true)
-		if q.service.env.Stop.Reason() != nil {
+		if q.service.stop.Reason() != nil {
 			h.set(false)
 			if !q.awaitResume(ctx, timeout) {
 				return nil, nil

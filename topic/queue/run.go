@@ -77,7 +77,7 @@ func (q *Queue) Run(ctx context.Context, handle func(context.Context, Message) e
 // run is Run. It also returns, with nil, if prefetch has too many workers.
 func (q *Queue) run(ctx context.Context, handle func(context.Context, Message) error, prefetch *prefetcher) error {
 	w := &worker{Queue: q, handle: q.traced(handle), prefetch: prefetch}
-	w.holder.stop = q.service.env.Stop
+	w.holder.stop = q.service.stop
 	defer w.holder.set(false)
 	defer w.settling.Wait()
 
@@ -185,12 +185,12 @@ func (w *worker) process(ctx context.Context, m Message) (failure error) {
 	}
 
 	env := &w.service.env
-	ctx, cancel := context.WithCancelCause(context.WithValue(ctx, env.Stop, true)) // tells Close that the recall ends it
+	ctx, cancel := context.WithCancelCause(context.WithValue(ctx, w.service.stop, true)) // tells Close that the recall ends it
 	defer cancel(nil)
 	running, stop := context.WithCancel(env.Life)
 	defer stop()
 
-	recalled := env.Stop.Recalled()
+	recalled := w.service.stop.Recalled()
 	ignoreRecall := context.AfterFunc(recalled, func() {
 		cancel(context.Cause(recalled))
 		w.returnIfStuck(m, running.Done())
@@ -223,7 +223,7 @@ func (w *worker) process(ctx context.Context, m Message) (failure error) {
 		defer w.prefetch.release(arrived)
 	}
 
-	if err := env.Stop.Reason(); err != nil {
+	if err := w.service.stop.Reason(); err != nil {
 		return errRecalled
 	}
 	if m.timing.timeout > 0 {
@@ -370,7 +370,7 @@ func (w *worker) decide(m Message, failure error, canceled bool) queuestate.Op {
 		w.warn("queue handler asked for too long a delay", m, v.Shortened())
 	}
 
-	stopping := w.service.env.Stop.Reason() != nil || interrupted
+	stopping := w.service.stop.Reason() != nil || interrupted
 	switch {
 	case v != nil && v.snooze && w.service.newest() >= queuestate.V3:
 		op.Kind = queuestate.Snooze
@@ -416,7 +416,7 @@ func (w *worker) finish(ctx context.Context, m Message, failure error) (next []M
 	op := w.decide(m, failure, ctx.Err() != nil)
 
 	var ack call
-	if failure == nil && ctx.Err() == nil && env.Stop.Reason() == nil && !w.prefetch.surplus() {
+	if failure == nil && ctx.Err() == nil && w.service.stop.Reason() == nil && !w.prefetch.surplus() {
 		if _, ok := w.pick(1, int(m.Partition)); ok {
 			ack.limit = 1
 		} else {
@@ -434,9 +434,9 @@ func (w *worker) finish(ctx context.Context, m Message, failure error) (next []M
 	switch {
 	case err != nil && first.Err() != nil: // the other partitions need this worker
 		w.poller.doubt()
-		env.Stop.AddHolders(1)
+		w.service.stop.AddHolders(1)
 		w.settling.Go(func() {
-			defer env.Stop.AddHolders(-1)
+			defer w.service.stop.AddHolders(-1)
 			ctx, cancel := clock.WithTimeout(ctx, env.Clock, env.CallTimeout)
 			defer cancel()
 			if _, _, err := w.settleIn(ctx, m.Partition, op, call{}); err != nil {

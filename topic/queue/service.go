@@ -41,6 +41,7 @@ type Service struct {
 	topics  *topic.Manager
 	host    ext.Host
 	env     ext.Env
+	stop    *ext.Stop
 	leads   func(ext.Partition) bool
 	handler *hostcall.Site
 	cache   cache
@@ -72,6 +73,7 @@ func NewService(topics *topic.Manager, cacheBytes int) *Service {
 		topics: topics,
 		host:   host,
 		env:    host.Env(),
+		stop:   host.Stop(),
 		cache:  cache{limit: cacheBytes, servers: map[*server]map[cursor]*cached{}},
 	}
 	s.leads = func(p ext.Partition) bool {

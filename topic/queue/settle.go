@@ -38,7 +38,7 @@ func (q *Queue) Nack(ctx context.Context, delay time.Duration, messages ...Messa
 	if err := checkWait("delay", delay, 0); err != nil {
 		return err
 	}
-	return q.settle(ctx, q.service.nackKind(q.service.env.Stop.Reason() != nil), delay, messages)
+	return q.settle(ctx, q.service.nackKind(q.service.stop.Reason() != nil), delay, messages)
 }
 
 // AckReceipts is Ack for a caller that has kept only the messages' receipts.

@@ -39,8 +39,8 @@ func (h *holder) set(holds bool) {
 // awaitResume waits while the node is stopping. It returns false once timeout has a value.
 func (q *Queue) awaitResume(ctx context.Context, timeout <-chan time.Time) bool {
 	env := &q.service.env
-	resumed := env.Stop.Resumed()
-	if env.Stop.Reason() == nil {
+	resumed := q.service.stop.Resumed()
+	if q.service.stop.Reason() == nil {
 		return true
 	}
 

@@ -23,7 +23,7 @@ type Lease struct {
 
 // IsStopping reports whether a node that has joined refuses writes because it closes or leaves.
 func IsStopping(n *stele.Node) bool {
-	return n.Internals().Topics.Internals().Env().Stop.Reason() != nil
+	return n.Internals().Topics.Internals().Stop().Reason() != nil
 }
 
 // precedes reports whether l came before another lease of the same attempt, and may have been returned.

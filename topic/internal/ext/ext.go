@@ -205,7 +205,6 @@ func EpochOf(term storage.Term) uint32 { return uint32(term / raftlog.RecoveryTe
 // Env holds what a feature shares with its node.
 type Env struct {
 	Life        context.Context // ends when the node closes, is removed or fails; see Ended
-	Stop        *Stop           // precedes the end of Life, unless the node fails
 	Node        storage.NodeID
 	Meta        *metastore.Store
 	Clock       clock.Clock
@@ -229,6 +228,8 @@ type Host interface {
 	Env() Env
 	// Overload creates the limiters of calls that may be shed.
 	Overload() *overload.Monitor
+	// Stop returns the stage that precedes the end of Env.Life, unless the node fails.
+	Stop() *Stop
 	// Serve registers a feature's server. newServer must not block.
 	Serve(id ID, newServer func(Leader) Server)
 	// AfterAdd registers f to be called for a topic whose partition count has grown. AddPartitions
