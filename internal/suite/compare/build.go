@@ -19,28 +19,25 @@ type report struct {
 type build struct {
 	role   string // "release" or "tree"
 	binary string
-	keep   string // the directory for its reports; empty if they are not kept
+	dir    string // for its reports
+	prefix string // of their names
 }
 
-// run returns the report of the nth run of a seed.
-func (b build) run(seed uint64, n int) (r report, _ error) {
-	dir := b.keep
-	if dir == "" {
-		scratch, err := os.MkdirTemp("", "compare")
-		if err != nil {
-			return r, err
-		}
-		defer os.RemoveAll(scratch)
-		dir = scratch
-	}
-
-	// The name includes the role, so that two builds of one commit do not share their runs.
-	program, err := os.ReadFile(b.binary)
-	if err != nil {
-		return r, err
-	}
+func newBuild(role, binary, dir string) (build, error) {
+	program, err := os.ReadFile(binary)
 	sum := sha256.Sum256(program)
-	file := filepath.Join(dir, fmt.Sprintf("%s-%x-%d-%d.json", b.role, sum[:6], seed, n))
+
+	return build{
+		role:   role,
+		binary: binary,
+		dir:    dir,
+		prefix: fmt.Sprintf("%s-%x", role, sum[:6]), // with the role, two builds of one commit share no run
+	}, err
+}
+
+// run returns the report of the nth run of a seed. It does not repeat a run whose report exists.
+func (b build) run(seed uint64, n int) (r report, _ error) {
+	file := filepath.Join(b.dir, fmt.Sprintf("%s-%d-%d.json", b.prefix, seed, n))
 
 	if _, err := os.Stat(file); err != nil {
 		// Virtual time is cheapest on one thread.

@@ -10,6 +10,7 @@ package main
 import (
 	"flag"
 	"fmt"
+	"log"
 	"maps"
 	"os"
 	"runtime"
@@ -34,15 +35,18 @@ func main() {
 		seeds    = flag.Uint64("seeds", 1000, "the number of seeds")
 		limit    = flag.Duration("for", 24*time.Hour, "start no seed after this time")
 		parallel = flag.Int("parallel", runtime.NumCPU(), "the seeds that run at once")
-		keep     = flag.String("keep", "", "a directory that keeps the reports, so that a binary need not repeat its runs")
+		keep     = flag.String("keep", "", "the directory for the reports; a binary does not repeat the runs that it finds there")
 		verbose  = flag.Bool("v", false, "print all figures, and not only those that are worse")
 	)
 	flag.Parse()
 
-	c := comparison{
-		name:    *name,
-		release: build{"release", *release, *keep},
-		tree:    build{"tree", *tree, *keep},
+	c := comparison{name: *name}
+	var err error
+	if c.release, err = newBuild("release", *release, *keep); err != nil {
+		log.Fatal(err)
+	}
+	if c.tree, err = newBuild("tree", *tree, *keep); err != nil {
+		log.Fatal(err)
 	}
 
 	var (
