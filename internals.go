@@ -22,6 +22,7 @@ func (n *Node) Internals() adapter.Node {
 		Problems:      n.problems,
 		RequireMember: n.requireMember,
 		AnnounceStop:  n.announceStop,
+		HasStopped:    n.net.HasStopped,
 		HoldClients:   n.net.HoldClients,
 		Logger:        n.cfg.Logger,
 		Gate:          n.net.Gate(),

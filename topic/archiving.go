@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -158,6 +159,11 @@ func (m *Manager) awaitPoint(ctx context.Context) error {
 		}
 		return err
 	}))
+}
+
+// writing implements archiving.Member.Writing.
+func (m *Manager) writing() bool {
+	return slices.ContainsFunc(m.allReplicas(), func(r *replica) bool { return r.commands.Load() > 0 || r.part.Writing() })
 }
 
 func (m *Manager) serveArchiving(ctx context.Context, req []byte) []byte {

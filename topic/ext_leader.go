@@ -163,8 +163,18 @@ func (l *extLeader) Propose(ctx context.Context, command []byte) (any, error) {
 		return nil, err
 	}
 
+	// Count first, so that a freeze either refuses the command or waits for it. The final point itself may need holds.
+	l.replica.commands.Add(1)
+	if l.id != ext.Holds && l.m.archiving.Frozen().Load() {
+		l.replica.commands.Add(-1)
+		return nil, partition.ErrFrozen
+	}
+
 	done := make(chan raftlog.Proposal, 1)
-	l.replica.Group.ProposeIn(l.term, entry, func(p raftlog.Proposal) { done <- p })
+	l.replica.Group.ProposeIn(l.term, entry, func(p raftlog.Proposal) {
+		l.replica.commands.Add(-1)
+		done <- p
+	})
 
 	select {
 	case p := <-done:

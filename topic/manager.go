@@ -344,7 +344,13 @@ func (m *Manager) startWorkers() {
 	}
 
 	m.time = clustertime.New(m.env)
-	m.archiving = &archiving.Member{Env: m.env, Time: m.time}
+	m.archiving = &archiving.Member{
+		Env:        m.env,
+		Time:       m.time,
+		AwaitPoint: m.awaitPoint,
+		Writing:    m.writing,
+		Go:         extHost{m}.Go,
+	}
 	m.mover = &move.Mover{
 		Env:        m.env,
 		NoHandBack: c.NoHandBack,

@@ -29,6 +29,8 @@ type replica struct {
 	rolled     atomic.Pointer[time.Time]    // when serveRoll last found a state machine's commands due for erasure
 	deliveries cut.Gate                     // pauses deliveries to other partitions during a backup
 
+	// commands counts the features' commands that were proposed and have no result yet.
+	commands atomic.Int64
 	// shut is set while the topic is not active. The replica then serves no reads or writes,
 	// but otherwise runs normally.
 	shut atomic.Bool

@@ -62,18 +62,30 @@ func (d *Daemon) startArchive(ctx context.Context) error {
 	return nil
 }
 
-// stopArchive has a last point written, in case the whole cluster stops, and lets another node take over.
-func (d *Daemon) stopArchive(ctx context.Context) {
+// announceStop tells the cluster that the node will stop, though it still serves.
+func (d *Daemon) announceStop() {
+	node := d.Node.Internals()
+	node.AnnounceStop()
+	if node.Topics != nil {
+		node.Topics.Internals().Archiving.AnnounceStop()
+	}
+}
+
+// stopArchive has a last point written, in case the whole cluster stops, and lets another node take over. It waits
+// for at most step for each point.
+func (d *Daemon) stopArchive(ctx context.Context, step time.Duration) {
 	a := d.archiver.Load()
 	if a == nil {
 		return
 	}
 	defer a.Close()
+
+	node := d.Node.Internals()
 	removed := d.Node.Readiness().Code == stele.Removed // the remaining members archive its writes
-	if removed || d.Node.Internals().Backups().Archive == nil {
+	if removed || node.Backups().Archive == nil {
 		return
 	}
-	if err := d.Node.Internals().Topics.Internals().AwaitPoint(ctx); err != nil {
+	if err := node.Topics.Internals().Archiving.LastPoint(ctx, step, node.HasStopped); err != nil {
 		d.Log.Warn("the archive may lack the last writes until a node runs", zap.Error(err))
 	}
 }

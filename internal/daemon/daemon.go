@@ -257,8 +257,9 @@ func (d *Daemon) close(signals <-chan os.Signal) error {
 		enough()
 	}
 
-	last, enough := context.WithTimeout(ctx, timeout/5)
-	d.stopArchive(last)
+	deadline, _ := ctx.Deadline()
+	last, enough := context.WithDeadline(ctx, deadline.Add(-timeout/5)) // the rest is for Close
+	d.stopArchive(last, timeout/5)
 	enough()
 
 	err := errors.Join(d.Node.Close(ctx), d.server.Shutdown(ctx))

@@ -132,7 +132,7 @@ func (d *Daemon) delayStop(ctx context.Context, signals <-chan os.Signal) {
 // A disposable node leaves the second wait to Stop. That wait ends with the node's removal, after
 // which the program could no longer complete its requests or acknowledge its jobs.
 func (d *Daemon) WaitToStop(ctx context.Context, signals <-chan os.Signal) {
-	d.Node.Internals().AnnounceStop() // the grace period is running already
+	d.announceStop() // the grace period is running already
 	d.delayStop(ctx, signals)
 	if d.flags.Config.Disposable {
 		d.handOverDue.Store(true)

@@ -78,6 +78,15 @@ func (p *prober) setWatched(node raftlog.NodeID, watched bool) bool {
 	return true
 }
 
+// HasStopped reports whether a member has announced its stop, and has answered no later probe.
+func (n *Network) HasStopped(node raftlog.NodeID) bool {
+	p := n.prober
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	l := p.mu.links[node]
+	return l != nil && l.stopped
+}
+
 // stopsOf returns how often a peer has announced its stop.
 func (p *prober) stopsOf(node raftlog.NodeID) int {
 	p.mu.Lock()

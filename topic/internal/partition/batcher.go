@@ -52,6 +52,7 @@ type batcher struct {
 	maxInFlight int // entries
 	maxFlying   int // limit of their bytes; a single entry may exceed it
 	limit       msglimit.Limit
+	frozen      *atomic.Bool // may be nil
 	clock       clock.Clock
 	builders    *batch.Builders
 	latest      atomic.Int64 // last applied append time, Unix ms
@@ -185,11 +186,20 @@ func (b *batcher) reserveLocked(size int) error {
 	switch {
 	case b.mu.closed || b.mu.group == nil:
 		return record.ErrPartitionClosed
+	case b.frozen != nil && b.frozen.Load(): // under the lock, so that pending misses no entry
+		return ErrFrozen
 	case b.mu.bytes > 0 && b.mu.bytes+size > b.maxBytes:
 		return record.ErrOverloaded
 	}
 	b.mu.bytes += size
 	return nil
+}
+
+// pending reports whether any records have no result yet.
+func (b *batcher) pending() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.mu.bytes > 0
 }
 
 // makeRoomLocked ensures that there is an open batch with space for size bytes.

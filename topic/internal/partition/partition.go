@@ -8,6 +8,7 @@ package partition
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -36,7 +37,12 @@ type Config struct {
 
 	// Limit is that of the node's transport. Only a topic.Manager sets it.
 	Limit msglimit.Limit
+	// Frozen, while it is set, makes the partition refuse new entries with ErrFrozen. Only a topic.Manager sets it.
+	Frozen *atomic.Bool
 }
+
+// ErrFrozen reports that a write was not proposed, because the archive could no longer get it.
+var ErrFrozen = raftlog.Retry(errors.New("topic: the cluster is stopping, and accepts no write that the archive's final point would lack"))
 
 func (c Config) withDefaults() Config {
 	if c.MaxPendingBytes == 0 {
@@ -129,6 +135,7 @@ func New(cfg Config) (*Partition, error) {
 			maxInFlight: cfg.MaxInFlight,
 			maxFlying:   cfg.MaxInFlightBytes,
 			limit:       cfg.Limit,
+			frozen:      cfg.Frozen,
 		},
 		bound:  make(chan struct{}),
 		closed: make(chan struct{}),
@@ -202,6 +209,9 @@ func (p *Partition) AppendEncoded(data []byte, call Waiter) error {
 	}
 	return p.batches.appendBatch(encoded, records, call)
 }
+
+// Writing reports whether the partition has accepted an entry that has no result yet.
+func (p *Partition) Writing() bool { return p.batches.pending() }
 
 // Enqueue proposes a control entry. See Append for how done is called.
 func (p *Partition) Enqueue(entry []byte, done func(error)) error {

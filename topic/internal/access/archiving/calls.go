@@ -98,23 +98,38 @@ func (m *Member) call(ctx context.Context, node storage.NodeID, request []byte) 
 
 // callAll returns the responses that arrive within callAllTimeout.
 func (m *Member) callAll(ctx context.Context, requests map[storage.NodeID][]byte) map[storage.NodeID][]byte {
-	ctx, cancel := clock.WithTimeout(ctx, m.Env.Clock, callAllTimeout)
+	responses, _ := m.callEach(ctx, callAllTimeout, requests)
+	return responses
+}
+
+// callEach sends requests concurrently, and returns either a response or an error for each.
+func (m *Member) callEach(
+	ctx context.Context,
+	timeout time.Duration,
+	requests map[storage.NodeID][]byte,
+) (responses map[storage.NodeID][]byte, errs map[storage.NodeID]error) {
+	ctx, cancel := clock.WithTimeout(ctx, m.Env.Clock, timeout)
 	defer cancel()
 
 	var calls sync.WaitGroup
 	var mu sync.Mutex
-	responses := map[storage.NodeID][]byte{}
+	responses = map[storage.NodeID][]byte{}
+	errs = map[storage.NodeID]error{}
 	for node, request := range requests {
 		calls.Go(func() {
-			if response, err := m.call(ctx, node, request); err == nil {
-				mu.Lock()
-				defer mu.Unlock()
+			response, err := m.call(ctx, node, request)
+
+			mu.Lock()
+			defer mu.Unlock()
+			if err != nil {
+				errs[node] = err
+			} else {
 				responses[node] = response
 			}
 		})
 	}
 	calls.Wait()
-	return responses
+	return responses, errs
 }
 
 // Serve responds to a request of Method other than a [Save].
@@ -129,6 +144,10 @@ func (m *Member) Serve(ctx context.Context, b []byte) ([]byte, error) {
 		return nil, m.serveAdvance(ctx, r.offsets)
 	case opSurvey:
 		return appendViews(nil, m.views(r.partitions)), nil
+	case opStage:
+		return []byte{byte(m.stage.Load())}, nil
+	case opFreeze:
+		return m.serveFreeze(ctx, r.archived)
 	case opSave:
 		return nil, errMalformed
 	case opFlush:

@@ -24,7 +24,7 @@ import (
 //	                paused | [excluded topic]
 //
 // A state without exclusions has version 1 and ends before their list. One with them has version 2, and needs
-// cluster version 7, as operation 6 does.
+// cluster version 7, as operation 6 does. Releases that lack operations 7 and 8 refuse them.
 //
 // A request is version(1) | op(1) | body.
 //
@@ -35,6 +35,8 @@ import (
 //	4 ping      ticket
 //	5 await     ticket                          ticket
 //	6 save      incarnation(16) | deletes(1)
+//	7 stage                                     stage(1)
+//	8 freeze    archived freeze, or 0           freeze | archived(1)
 //
 //	partition   incarnation(16) | index
 //	ticket      claim | round | done(1)
@@ -58,6 +60,8 @@ const (
 	opPing
 	opAwait
 	opSave
+	opStage
+	opFreeze
 )
 
 var errMalformed = raftlog.Refused(errors.New("archive: malformed state or request"))
@@ -157,6 +161,7 @@ type request struct {
 	partitions []ext.Partition
 	ticket     Ticket
 	save       Save
+	archived   uint64 // the ID of a freeze
 }
 
 func newRequest(op byte) []byte { return []byte{version, op} }
@@ -179,7 +184,9 @@ func decodeRequest(b []byte) (r request, err error) {
 		for range d.CountMax(maxPartitions, 17) {
 			r.partitions = append(r.partitions, readPartition(d))
 		}
-	case opFlush:
+	case opFlush, opStage:
+	case opFreeze:
+		r.archived = d.Uvarint()
 	case opPing, opAwait:
 		r.ticket = readTicket(d)
 	case opSave:
@@ -203,6 +210,29 @@ func DecodeSave(b []byte) (Save, bool) {
 	}
 	r, err := decodeRequest(b)
 	return r.save, err == nil
+}
+
+// decodeStage takes a member that responds with anything unknown for one that stays.
+func decodeStage(b []byte) stage {
+	if len(b) != 1 || !stage(b[0]).runs() {
+		return staying
+	}
+	return stage(b[0])
+}
+
+func encodeFreeze(archived uint64) []byte {
+	return codec.AppendUvarints(newRequest(opFreeze), archived)
+}
+
+func (s freezeState) encode() []byte {
+	return codec.AppendBool(codec.AppendUvarints(nil, s.id), s.archived)
+}
+
+func decodeFreezeState(b []byte) (s freezeState, err error) {
+	d := newDecoder(b)
+	s.id = d.Uvarint()
+	s.archived = d.Bool()
+	return s, d.End()
 }
 
 func appendPartition(b []byte, p ext.Partition) []byte {

@@ -1,0 +1,333 @@
+//go:build integration
+
+package daemon
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/testkit/bucket"
+	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/virtual"
+	"github.com/stelelog/stele/topic/admin"
+	"github.com/stelelog/stele/topic/kv"
+)
+
+const (
+	stopFlags   = "-archive stops://"
+	stopTimeout = 10 * time.Second
+	// writeEvery is the pause between a client's writes. It is far shorter than a point.
+	writeEvery = 40 * time.Millisecond
+)
+
+// A stoppable is a deployment with a slow store, whose nodes stop as they do on a signal.
+type stoppable struct {
+	*deployment
+	store    *bucket.Memory
+	delay    time.Duration // Flags.StopDelay
+	warnings *observer.ObservedLogs
+	log      *zap.Logger
+}
+
+func startStoppable(t *testing.T, nodes int, fleet bool) *stoppable {
+	s := &stoppable{deployment: newDeployment(t, "shop", nodes, 0), store: newStore("stops")}
+	core, warnings := observer.New(zap.WarnLevel)
+	s.log = zap.New(core)
+	s.warnings = warnings
+	s.fleet = fleet
+
+	s.store.SetFault(func(ctx context.Context, _ bucket.Request, do func() error) error {
+		if err := clock.Sleep(ctx, clock.System(), 50*time.Millisecond, nil); err != nil {
+			return err
+		}
+		return do()
+	})
+	require.Nil(t, s.start(stopFlags))
+	s.save("first")
+	return s
+}
+
+// terminate stops a node as a signal does, and returns how long that took after the waits that the flags ask for.
+func (s *stoppable) terminate(i int) time.Duration {
+	d := s.daemons[i]
+	d.Log = s.log
+	d.server = new(http.Server)
+	d.stopKafka = func() {}
+	d.flags.StopTimeout = stopTimeout
+	d.flags.StopDelay = s.delay
+	d.flags.Config.Disposable = s.fleet
+	if s.fleet {
+		d.flags.StopWait = 3 * time.Second
+	}
+
+	var err error
+	if d.admin, err = admin.New(d.Node, admin.Config{Insecure: true}); err != nil {
+		s.Error(err)
+	}
+
+	d.WaitToStop(s.Ctx, nil)
+	_ = d.handOver(nil) // no node is left to take the data
+	began := time.Now()
+	if err := d.close(nil); err != nil {
+		s.Error(err)
+	}
+	return time.Since(began)
+}
+
+// terminateAll signals one node after the other, and returns the longest result of terminate.
+func (s *stoppable) terminateAll(apart time.Duration) (longest time.Duration) {
+	took := make(chan time.Duration)
+	for i := range s.daemons {
+		time.AfterFunc(time.Duration(i)*apart, func() { took <- s.terminate(i) })
+	}
+	for range s.daemons {
+		longest = max(longest, <-took)
+	}
+	return longest
+}
+
+// restart starts a node that has stopped, and waits until it is in sync.
+func (s *stoppable) restart(i int) {
+	s.sim.Kill(i)
+	s.sim.Start(i)
+	flags, err := parseArchive(stopFlags)
+	require.NoError(s, err)
+
+	s.daemons[i] = &Daemon{Node: s.sim.Node(i), Log: s.log, flags: flags}
+	require.NoError(s, s.daemons[i].Prepare(s.Ctx, nil))
+	require.NoError(s, s.sim.Node(i).WaitInSync(s.Ctx))
+}
+
+// A load is a client that writes in several ways. Its fields may be read after stop.
+type load struct {
+	stop    func()
+	records []string // that were acknowledged
+	keys    []string
+	jobs    int
+	slowest time.Duration // of all calls
+}
+
+// startLoad starts a client that appends to "t", puts keys into the store "s", and finishes the jobs of "jobs".
+func (s *stoppable) startLoad() *load {
+	client := s.connect()
+	producer, err := client.NewProducer(stele.ProducerConfig{})
+	require.NoError(s, err)
+	store, err := kv.Open(s.Ctx, client, "s", kv.Config{})
+	require.NoError(s, err)
+
+	s.Create("jobs", stele.TopicConfig{})
+	queue, err := client.CreateQueue(s.Ctx, "jobs", "q", stele.QueueConfig{})
+	require.NoError(s, err)
+	s.Write("jobs", 0, make([]stele.Record, manyJobs)...)
+
+	l := new(load)
+	ctx, cancel := context.WithCancel(s.Ctx)
+	var writers sync.WaitGroup
+	var mu sync.Mutex
+	repeat := func(write func(word string) error, acknowledged func(word string)) {
+		writers.Go(func() {
+			for i := 0; ctx.Err() == nil; i++ {
+				word := fmt.Sprint("w", i)
+				began := time.Now()
+				err := write(word)
+
+				mu.Lock()
+				if err == nil {
+					acknowledged(word)
+				}
+				l.slowest = max(l.slowest, time.Since(began))
+				mu.Unlock()
+				time.Sleep(writeEvery)
+			}
+		})
+	}
+
+	repeat(func(word string) error {
+		_, err := producer.Produce(ctx, "t", stele.Record{Value: []byte(word)})
+		return err
+	}, func(word string) { l.records = append(l.records, word) })
+
+	repeat(func(word string) error {
+		_, err := store.Put(ctx, word, nil)
+		return err
+	}, func(word string) { l.keys = append(l.keys, word) })
+
+	repeat(func(string) error {
+		jobs, err := queue.Receive(ctx, 1)
+		if err != nil {
+			return err
+		}
+		return queue.Ack(ctx, jobs...)
+	}, func(string) { l.jobs++ })
+
+	l.stop = sync.OnceFunc(func() {
+		cancel()
+		writers.Wait()
+		client.Abort()
+	})
+	s.Cleanup(l.stop)
+	time.Sleep(time.Second)
+	return l
+}
+
+// manyJobs outlasts a load.
+const manyJobs = 2000
+
+// requireArchived restores the store's last point, and checks that it has what the load's client was promised.
+func (s *stoppable) requireArchived(l *load) {
+	l.stop()
+	s.kill()
+	s.store.SetFault(func(_ context.Context, _ bucket.Request, do func() error) error { return do() })
+	restored := deploy(s.sim.T, stopFlags+" -restore-archive latest -restore-replicas 1")
+
+	require.NotEmpty(s, l.records)
+	require.Empty(s, missing(l.records, strings.Fields(restored.text())), "of %d records", len(l.records))
+
+	store, err := kv.Open(restored.Ctx, restored.Current(), "s", kv.Config{})
+	require.NoError(s, err)
+	_, err = store.Get(restored.Ctx, l.keys[len(l.keys)-1])
+	require.NoError(s, err, "the last key")
+
+	queue, err := restored.Current().OpenQueue(restored.Ctx, "jobs", "q")
+	require.NoError(s, err)
+	stats, err := queue.Status(restored.Ctx)
+	require.NoError(s, err)
+	require.Positive(s, l.jobs)
+	require.LessOrEqual(s, int(stats.Depth), manyJobs-l.jobs, "unfinished jobs")
+}
+
+func missing(want, got []string) (lost []string) {
+	has := map[string]bool{}
+	for _, word := range got {
+		has[word] = true
+	}
+	for _, word := range want {
+		if !has[word] {
+			lost = append(lost, word)
+		}
+	}
+	return lost
+}
+
+func TestFinalPointHasEveryAcknowledgedWrite(t *testing.T) {
+	const ms = time.Millisecond
+	for i, tc := range []struct {
+		nodes        int
+		fleet        bool
+		apart, delay time.Duration
+	}{
+		{nodes: 1},
+		{nodes: 3, apart: 30 * ms},
+		{nodes: 3, fleet: true, apart: 30 * ms},
+		{nodes: 2, apart: 30 * ms},
+		{nodes: 3},
+		{nodes: 3, apart: 700 * ms},
+		{nodes: 3, apart: 8 * time.Second}, // one after the other, as in a StatefulSet
+		{nodes: 3, fleet: true, apart: 700 * ms},
+		{nodes: 3, apart: 3 * time.Second, delay: 7 * time.Second},
+		{nodes: 5, apart: 100 * ms},
+		{nodes: 5, apart: 3 * time.Second, delay: 15 * time.Second}, // the last two outlast the majority
+		{nodes: 5, fleet: true, apart: 200 * ms},
+	} {
+		t.Run(fmt.Sprintf("%+v", tc), func(t *testing.T) {
+			longtest.SkipSlow(t)
+			if i > 1 {
+				longtest.Skip(t)
+			}
+			virtual.Test(t, func(t *testing.T) {
+				s := startStoppable(t, tc.nodes, tc.fleet)
+				s.delay = tc.delay
+				l := s.startLoad()
+				s.terminateAll(tc.apart)
+				s.requireArchived(l)
+
+				if tc.apart < time.Second {
+					require.Empty(t, s.warnings.All())
+				}
+			})
+		})
+	}
+}
+
+func TestRollingRestartDelaysNoWrite(t *testing.T) {
+	longtest.SkipSlow(t)
+	virtual.Test(t, func(t *testing.T) {
+		s := startStoppable(t, 3, false)
+		l := s.startLoad()
+		for i := range 3 {
+			s.terminate(i)
+			s.restart(i)
+		}
+
+		l.stop()
+		require.Less(t, l.slowest, 200*time.Millisecond, "a point takes longer")
+	})
+}
+
+// A lone stop can cost the majority too. Writes go on for as long as the node runs.
+func TestLoneStopBesideADeadMemberDelaysNoWrite(t *testing.T) {
+	longtest.Skip(t)
+	virtual.Test(t, func(t *testing.T) {
+		s := startStoppable(t, 3, false)
+		s.sim.Kill(2)
+		time.Sleep(20 * time.Second)
+		l := s.startLoad()
+
+		s.daemons[1].stopArchive(s.Ctx, stopTimeout/5)
+		time.Sleep(time.Second)
+		l.stop()
+		require.Less(t, l.slowest, 200*time.Millisecond, "a point takes longer")
+	})
+}
+
+func TestWritesResumeWhenTheMajorityReturns(t *testing.T) {
+	longtest.Skip(t)
+	virtual.Test(t, func(t *testing.T) {
+		s := startStoppable(t, 3, false)
+		s.daemons[0].announceStop()
+		s.terminate(1)
+		s.terminate(2)
+		time.Sleep(time.Minute)
+		s.restart(1)
+
+		// Node 0 is still stopping.
+		require.NoError(t, s.Current().TransferLeadership(s.Ctx, stele.TopicPartition{Topic: "t"}, s.Current().Name()))
+		s.Allow(20 * time.Second)
+		s.Write("t", 0, feature.Words("second")...)
+	})
+}
+
+func TestStopEndsWithoutTheStore(t *testing.T) {
+	longtest.Skip(t)
+	hangs := func(ctx context.Context, _ bucket.Request, _ func() error) error {
+		<-ctx.Done()
+		return ctx.Err()
+	}
+	for name, fault := range map[string]bucket.Fault{"down": bucket.Down, "hangs": hangs} {
+		t.Run(name, func(t *testing.T) {
+			virtual.Test(t, func(t *testing.T) {
+				s := startStoppable(t, 3, false)
+				l := s.startLoad()
+				s.store.SetFault(fault)
+
+				took := s.terminateAll(100 * time.Millisecond)
+				l.stop()
+				t.Log("the stop took", took)
+				require.Less(t, took, stopTimeout)
+				require.Equal(t, 3, s.warnings.FilterMessageSnippet("the archive may lack the last writes").Len())
+			})
+		})
+	}
+}
