@@ -1,5 +1,5 @@
 // Package labeled keeps the values of metrics that are labeled with a topic and a queue or group,
-// and bounds their number.
+// bounds their number, and ends them with their subjects.
 package labeled
 
 import (
@@ -7,6 +7,9 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
 )
 
 const (
@@ -14,6 +17,11 @@ const (
 	Max = 500
 	// OtherName labels the sum of the rest. It is no valid name of a topic.
 	OtherName = "+other"
+	// Linger is how long a counter outlasts its last user, so that scrapes get its last value and a short pause
+	// does not reset it.
+	Linger = 10 * time.Minute
+	// pruneEvery bounds how often a full set looks for room.
+	pruneEvery = time.Second
 )
 
 // A Key names a topic, and one of its queues or consumer groups.
@@ -22,33 +30,100 @@ type Key struct{ Topic, Name string }
 // Other is the key that stands for all beyond the first [Max].
 var Other = Key{OtherName, OtherName}
 
-// A Set holds counters by key. The zero value is empty. It is safe for concurrent use if V is.
+// A Set holds counters by key. A counter ends with its topic, or once it has had no user for Linger: a node does not
+// learn that a queue or group was deleted unless it works for it. The zero value is empty. It is safe for concurrent
+// use if V is.
 type Set[V any] struct {
-	mu     sync.Mutex
-	values map[Key]*V
+	// Deleted, if not nil, reports whether a topic is gone. It is called with the set's lock held.
+	Deleted func(topic string) bool
+
+	mu      sync.Mutex
+	entries map[Key]*entry[V]
+	pruned  time.Time // monotonic
 }
 
-// Get returns the value of k, or that of Other if k is new and the set is full.
-func (s *Set[V]) Get(k Key) *V {
+type entry[V any] struct {
+	value    V
+	users    int
+	released time.Time // monotonic; when the last user left
+}
+
+// Use returns the value of k, or that of Other if k is new and the set is full. The caller must call release once.
+func (s *Set[V]) Use(k Key) (_ *V, release func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.values == nil {
-		s.values = map[Key]*V{}
+
+	if s.entries[k] == nil && s.fullLocked() && clock.System().Now().Sub(s.pruned) >= pruneEvery {
+		s.pruneLocked()
 	}
-	if s.values[k] == nil && len(s.values) >= Max {
+	if s.entries[k] == nil && s.fullLocked() {
 		k = Other
 	}
-	if s.values[k] == nil {
-		s.values[k] = new(V)
+
+	e := s.entries[k]
+	if e == nil {
+		if s.entries == nil {
+			s.entries = map[Key]*entry[V]{}
+		}
+		e = new(entry[V])
+		s.entries[k] = e
 	}
-	return s.values[k]
+
+	e.users++
+	return &e.value, func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		e.users--
+		e.released = clock.System().Now()
+	}
+}
+
+// Get is Use for a caller that counts at once.
+func (s *Set[V]) Get(k Key) *V {
+	value, release := s.Use(k)
+	release()
+	return value
+}
+
+// End drops the values whose subject is known to be deleted, unless they are in use.
+func (s *Set[V]) End(deleted func(Key) bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	maps.DeleteFunc(s.entries, func(k Key, e *entry[V]) bool { return e.users == 0 && deleted(k) })
 }
 
 // All returns the values by key.
 func (s *Set[V]) All() map[Key]*V {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return maps.Clone(s.values)
+	s.pruneLocked()
+
+	all := make(map[Key]*V, len(s.entries))
+	for k, e := range s.entries {
+		if !s.topicDeleted(k) { // a user may not have noticed yet
+			all[k] = &e.value
+		}
+	}
+	return all
+}
+
+func (s *Set[V]) fullLocked() bool {
+	named := len(s.entries)
+	if s.entries[Other] != nil {
+		named--
+	}
+	return named >= Max
+}
+
+func (s *Set[V]) pruneLocked() {
+	s.pruned = clock.System().Now()
+	maps.DeleteFunc(s.entries, func(k Key, e *entry[V]) bool {
+		return e.users == 0 && (s.pruned.Sub(e.released) >= Linger || s.topicDeleted(k))
+	})
+}
+
+func (s *Set[V]) topicDeleted(k Key) bool {
+	return k != Other && s.Deleted != nil && s.Deleted(k.Topic)
 }
 
 // Largest returns the Max largest of the values of a gauge, and the sum of any others under Other.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/labeled"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -252,6 +253,9 @@ func (s *Service) Delete(ctx context.Context, group string) error {
 			}
 			return groupstate.Request{Op: groupstate.OpDelete}, s.evictCrashed(ctx, c, g)
 		})
+	}
+	if err == nil {
+		s.handled.End(func(k labeled.Key) bool { return k.Name == group })
 	}
 	return wrap(err, "delete", group)
 }

@@ -124,7 +124,10 @@ func (c *Consumer) adoptLocked(assignment []groupstate.Topic, topics []metastore
 
 				// Another owner may have got past the records that failed on this node.
 				c.service.env.Problems.Passed(problem.RecordFailing, k.subject(s.Position.Offset))
-				k.handled = c.service.handled.Get(labeled.Key{Topic: k.topic.Name, Name: c.cfg.Group})
+
+				var release func()
+				k.handled, release = c.service.handled.Use(labeled.Key{Topic: k.topic.Name, Name: c.cfg.Group})
+				context.AfterFunc(k.lifetime, release)
 
 				// A pause under an earlier grant does not apply to this one.
 				if c.cfg.ResumeOnRevoke && !c.mu.pausedAll {

@@ -100,3 +100,25 @@ func TestMetricsByGroupAndTopic(t *testing.T) {
 			map[string]float64{"g orders processed": 2, "g orders failed": 2, "g orders dead_lettered": 1, "g refunds processed": 0})
 	}, func(c *stele.Config) { c.Metrics = registry })
 }
+
+func TestHandlerMetricsEndWithTheirSubject(t *testing.T) {
+	registry := prometheus.NewRegistry()
+	run(t, 1, 1, func(t *testing.T, f *fixture) {
+		handled := func() map[string]float64 {
+			return testcluster.Series(t, registry, "stele_consumer_handled_total", "consumer_group", "topic")
+		}
+		f.createTopic("refunds", stele.TopicConfig{})
+		f.write(3, 0)
+		c := f.start(stele.ConsumerConfig{Topics: []string{"orders", "refunds"}}, func(context.Context, stele.ConsumerRecord, int) error { return nil })
+		f.awaitLag(0)
+		require.Equal(t, map[string]float64{"g orders": 3, "g refunds": 0}, handled())
+
+		require.NoError(t, f.Current().DeleteTopic(f.Ctx, "refunds"))
+		require.NotContains(t, handled(), "g refunds")
+
+		_ = c.stop() // the cancellation
+		require.Equal(t, map[string]float64{"g orders": 3}, handled(), "a scrape must still get the last counts")
+		require.NoError(t, f.Current().DeleteGroup(f.Ctx, "g"))
+		require.Empty(t, handled())
+	}, func(c *stele.Config) { c.Metrics = registry })
+}

@@ -38,6 +38,7 @@ type Service struct {
 func NewService(m *topic.Manager) *Service {
 	source := m.Internals()
 	s := &Service{topics: m, source: source, env: source.Env(), process: source.Env().Rand()}
+	s.handled.Deleted = func(name string) bool { return ext.TopicDeleted(s.env.Meta, name) }
 	source.Serve(ext.Groups, func(l ext.Leader) ext.Server {
 		return &coordinator{Service: s, leader: l, rosters: map[string]*roster{}}
 	})

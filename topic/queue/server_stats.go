@@ -24,6 +24,8 @@ type sample struct {
 	totals queuestate.Totals
 	oldest storage.Offset // the first record that the queue holds, or topic.NoOffset
 	stamp  int64          // its append time in Unix ms, or 0 if unknown
+
+	release func() // ends the sample's use of the queue's counters
 }
 
 // loads collects the samples of the node's servers, so that a scrape reads no partition.
@@ -97,7 +99,8 @@ func (p *sampler) take(s *server, start, end storage.Offset) {
 			q.stamp, _ = s.appendTime(q.oldest) // tried again with the next sample
 		}
 
-		finished := s.loads.finished.Get(q.key)
+		var finished *status.Finished
+		finished, q.release = s.loads.finished.Use(q.key)
 		if p.last != nil { // otherwise an earlier leader counted them
 			finished.Acked.Add(q.totals.Acked - last.totals.Acked)
 			finished.DeadLettered.Add(q.totals.DeadLettered - last.totals.DeadLettered)
@@ -107,9 +110,15 @@ func (p *sampler) take(s *server, start, end storage.Offset) {
 		next[id] = q
 	}
 
+	s.publish(next)
+	for id, q := range p.last {
+		if _, exists := next[id]; !exists {
+			s.loads.finished.End(func(k labeled.Key) bool { return k == q.key })
+		}
+	}
+
 	p.last = next
 	p.taken = now
-	s.publish(next)
 }
 
 // publish replaces the server's samples.
@@ -118,6 +127,10 @@ func (s *server) publish(samples map[queuestate.Token]sample) {
 	defer s.loads.mu.Unlock()
 	if s.loads.samples == nil {
 		s.loads.samples = map[*server]map[queuestate.Token]sample{}
+	}
+
+	for _, q := range s.loads.samples[s] {
+		q.release()
 	}
 	delete(s.loads.samples, s)
 	if len(samples) > 0 {

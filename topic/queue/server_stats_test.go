@@ -42,7 +42,13 @@ func TestMetricsByQueue(t *testing.T) {
 		require.NoError(t, n.DeleteQueue(f.Ctx, "mails", "audit"))
 		time.Sleep(5 * time.Second)
 		require.NotContains(t, series("jobs"), "mails audit")
+		require.NotContains(t, series("finished_total"), "mails audit")
+		require.Contains(t, series("finished_total"), "mails sender")
+
 		require.NoError(t, n.DeleteTopic(f.Ctx, "mails"))
-		f.Until("no series is left", func() bool { return len(series("jobs")) == 0 })
+		time.Sleep(5 * time.Second)
+		for _, name := range []string{"jobs", "oldest_job_age_seconds", "finished_total", "dead_letters_removed_total"} {
+			require.Empty(t, series(name), name)
+		}
 	}, func(c *stele.Config) { c.Metrics = registry })
 }

@@ -76,6 +76,7 @@ func NewService(topics *topic.Manager, cacheBytes int) *Service {
 		stop:   host.Stop(),
 		cache:  cache{limit: cacheBytes, servers: map[*server]map[cursor]*cached{}},
 	}
+	s.loads.finished.Deleted = func(name string) bool { return ext.TopicDeleted(s.env.Meta, name) }
 	s.leads = func(p ext.Partition) bool {
 		_, ok := host.Leads(p)
 		return ok

@@ -30,6 +30,7 @@ import (
 	"github.com/stelelog/stele/internal/daemon"
 	"github.com/stelelog/stele/internal/drain"
 	"github.com/stelelog/stele/internal/hostcall"
+	"github.com/stelelog/stele/internal/labeled"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/queue"
@@ -274,8 +275,22 @@ func (s *Service) ended(name string) {
 	s.running[name]--
 	if s.running[name] == 0 {
 		delete(s.running, name)
+		if s.lifetime.Err() == nil {
+			clock.System().AfterFunc(labeled.Linger, func() { s.endSeries(name) })
+		}
 	}
 }
+
+// endSeries drops the counter of a worker that has ended. Once the service has stopped, another may use the counter.
+func (s *Service) endSeries(name string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.running[name] == 0 && s.lifetime.Err() == nil {
+		s.failures.DeleteLabelValues(workerLabel(name))
+	}
+}
+
+func workerLabel(name string) string { return strings.ToValidUTF8(name, "?") }
 
 func (s *Service) supervise(w worker) {
 	name := w.subject.Worker
@@ -285,7 +300,7 @@ func (s *Service) supervise(w worker) {
 	var longest time.Duration // of the runs since the last useful one
 	c := clock.System()
 	site := hostcall.NewSite(s.log, name)
-	failures := s.failures.WithLabelValues(strings.ToValidUTF8(name, "?"))
+	failures := s.failures.WithLabelValues(workerLabel(name))
 
 	for pause := time.Duration(0); clock.Sleep(s.lifetime, c, pause, nil) == nil; {
 		began := c.Now()

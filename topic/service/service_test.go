@@ -18,7 +18,9 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/internal/labeled"
 	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/internal/testkit/testmain"
 	"github.com/stelelog/stele/topic/backup"
 )
@@ -60,6 +62,11 @@ func TestWorkersAreSupervised(t *testing.T) {
 		metrics, err := cfg.Metrics.(prometheus.Gatherer).Gather()
 		require.NoError(f, err)
 		require.EqualValues(f, 3, metrics[0].Metric[0].GetCounter().GetValue())
+
+		f.Allow(time.Hour)
+		time.Sleep(labeled.Linger)
+		require.Equal(f, map[string]float64{"x-hung": 0},
+			testcluster.Series(f, cfg.Metrics.(*prometheus.Registry), "stele_service_worker_failures_total", "worker"))
 
 		require.ErrorContains(f, s.Stop(f.Within(time.Second)), `["x-hung"]`)
 		close(hung)

@@ -223,6 +223,12 @@ type Env struct {
 	ErasureStep time.Duration
 }
 
+// TopicDeleted reports whether the local metadata shows that no active topic has a name.
+func TopicDeleted(meta *metastore.Store, name string) bool {
+	t, err := meta.Topic(name)
+	return errors.Is(err, metastore.ErrTopicNotFound) || (err == nil && t.State != metastore.TopicActive)
+}
+
 // A Host connects features to a node's partitions. It is safe for concurrent use.
 type Host interface {
 	Env() Env
