@@ -205,13 +205,28 @@ func withVersion[T any](ctx context.Context, n *Node, p *parts, op func() (T, er
 }
 
 // whileOpen runs call, and interrupts it if the node closes, is removed or fails.
-func (n *Node) whileOpen(ctx context.Context, p *parts, call func(context.Context) error) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	defer context.AfterFunc(n.ctx, cancel)()
-	defer context.AfterFunc(p.topics.Internals().Env().Life, cancel)()
+func (n *Node) whileOpen(ctx context.Context, p *parts, call func(context.Context) error) (err error) {
+	ctx, end := n.bind(ctx, p)
+	defer end(&err)
+	return call(ctx)
+}
 
-	err := call(ctx)
+// bind returns a context that also ends if the node closes, is removed or fails. The caller must call end with its error.
+func (n *Node) bind(ctx context.Context, p *parts) (_ context.Context, end func(*error)) {
+	ctx, cancel := context.WithCancel(ctx)
+	stopClose := context.AfterFunc(n.ctx, cancel)
+	stopFailure := context.AfterFunc(p.topics.Internals().Env().Life, cancel)
+
+	return ctx, func(err *error) {
+		stopClose()
+		stopFailure()
+		cancel()
+		*err = n.explainEnd(*err)
+	}
+}
+
+// explainEnd returns the error to report for a call that the end of the node may have interrupted.
+func (n *Node) explainEnd(err error) error {
 	if err == nil || OutcomeOf(err) == OutcomeRefused {
 		return err
 	}

@@ -15,6 +15,8 @@ func (n *Node) Internals() adapter.Node {
 	return adapter.Node{
 		Parts:         n.components(),
 		Await:         n.awaitComponents,
+		Bind:          func(ctx context.Context) (context.Context, func(*error)) { return n.bind(ctx, n.parts.Load()) },
+		Closed:        n.ctx.Done(),
 		Status:        n.statusSource,
 		ReadyProbe:    n.readyProbe,
 		Drained:       n.drained,

@@ -27,6 +27,11 @@ type Node struct {
 	// Await returns the components once the node serves at the given cluster version.
 	// It waits like the node's methods; call names the caller in errors.
 	Await func(ctx context.Context, call string, version uint64) (Parts, error)
+	// Bind returns a context that also ends when the node closes, is removed or fails. Call it after Await has
+	// succeeded, and defer end, which then replaces the call's error with stele.ErrClosed.
+	Bind func(context.Context) (_ context.Context, end func(*error))
+	// Closed is closed when the node begins to close.
+	Closed <-chan struct{}
 	// Status returns the node's current view for the status page.
 	Status func() status.Source
 	// ReadyProbe returns what stele.Node.ReadyHandler responds.

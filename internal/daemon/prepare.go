@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/topic/archive"
 )
@@ -114,6 +115,7 @@ func Retry(ctx context.Context, node *stele.Node, kind *problem.Kind, again func
 	defer waiting.End()
 
 	logged := ""
+	closed := node.Internals().Closed
 	for n := 0; ; n++ {
 		err := step(ctx)
 		if err == nil {
@@ -131,8 +133,12 @@ func Retry(ctx context.Context, node *stele.Node, kind *problem.Kind, again func
 				logged = err.Error()
 			}
 
+			// The end of the node cuts one pause short, so that again can reject the next error at once.
 			pause := backoff.Nth(n, firstPause, longestPause)
-			if clock.Sleep(ctx, clock.System(), pause, nil) == nil {
+			if clock.Sleep(ctx, clock.System(), pause, closed) == nil {
+				if notify.Closed(closed) {
+					closed = nil
+				}
 				continue
 			}
 		}

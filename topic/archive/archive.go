@@ -9,6 +9,8 @@
 // Until records are archived, Retention.Age, DeleteFinished, compaction and DeleteRecords do not remove
 // them. An outage of the store stops no writes.
 //
+// A function that takes a node returns stele.ErrClosed as soon as the node closes, even while it waits for the store.
+//
 // # Goroutines
 //
 // [Start] runs two, which watch the writer and the store. On the writer, a third writes points, a fourth takes
@@ -124,7 +126,7 @@ type member struct {
 
 func connect(ctx context.Context, node *stele.Node, call string, version uint64) (member, error) {
 	if node == nil {
-		return member{}, &stele.InvalidError{Field: "node", Value: "nil", Allowed: "an open node"}
+		return member{}, nilNodeError()
 	}
 	if err := node.Internals().RequireMember(call); err != nil {
 		return member{}, err
@@ -135,6 +137,10 @@ func connect(ctx context.Context, node *stele.Node, call string, version uint64)
 	}
 	topics := parts.Topics.Internals()
 	return member{topics.Env(), node, topics, topics.Archiving}, nil
+}
+
+func nilNodeError() error {
+	return &stele.InvalidError{Field: "node", Value: "nil", Allowed: "an open node"}
 }
 
 // current returns the state after a linearizable read.
@@ -206,9 +212,15 @@ func Start(ctx context.Context, node *stele.Node, store Store, cfg Config) (*Arc
 		return nil, err
 	}
 
-	probing, cancel := clock.WithTimeout(ctx, a.Clock, probeTimeout)
+	probing, unbind := request.Bind(ctx, a.Life)
+	defer unbind()
+	probing, cancel := clock.WithTimeout(probing, a.Clock, probeTimeout)
 	defer cancel()
+
 	probed := a.probe(probing)
+	if a.Life.Err() != nil {
+		return nil, raftlog.Retry(ext.Ended(a.Life))
+	}
 	if errors.Is(probed, ErrUnsafeStore) { // otherwise the writer probes again
 		return nil, probed
 	}
@@ -253,11 +265,14 @@ func (c candidate) Await(ctx context.Context, ticket archiving.Ticket) (archivin
 //
 // If a member's ingress cannot be flushed within the node's CallTimeout, the error names that member.
 // Other errors are ErrOff, *stele.MemberOnlyError, and backup.ErrGap if records were removed first.
-func Sync(ctx context.Context, node *stele.Node) error {
+func Sync(ctx context.Context, node *stele.Node) (err error) {
 	m, err := connect(ctx, node, "archive.Sync", since.Archive)
 	if err != nil {
 		return err
 	}
+
+	ctx, end := node.Internals().Bind(ctx)
+	defer end(&err)
 
 	before, err := m.current(ctx)
 	if err == nil && !before.On() && !m.local.HasWriter() {

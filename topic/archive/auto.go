@@ -42,6 +42,10 @@ func RestoreAuto(ctx context.Context, node *stele.Node, store Store, cfg backup.
 	if err != nil {
 		return err
 	}
+
+	ctx, end := node.Internals().Bind(ctx)
+	defer end(&err)
+
 	c, err := newClient(store, readPatience)
 	if err != nil {
 		return err

@@ -38,11 +38,15 @@ type DeleteConfig struct {
 // that keeps an older one from counting as current, and for one that another cluster may still need: unless it was
 // replaced two minutes ago, it must have had no point for ten, and be of this cluster or in a store with this cluster's label.
 // Other errors are ErrNoPoint if there is no such history, ErrOff and *stele.MemberOnlyError.
-func DeleteHistory(ctx context.Context, node *stele.Node, history string, cfg DeleteConfig) (History, error) {
+func DeleteHistory(ctx context.Context, node *stele.Node, history string, cfg DeleteConfig) (_ History, err error) {
 	m, err := connect(ctx, node, "archive.DeleteHistory", since.Archive)
 	if err != nil {
 		return History{}, err
 	}
+
+	ctx, end := node.Internals().Bind(ctx)
+	defer end(&err)
+
 	writer, ok := m.local.Writer().(candidate)
 	if !ok {
 		return History{}, ErrOff

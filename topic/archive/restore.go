@@ -26,11 +26,20 @@ import (
 // errors are those of [Find] and backup.Restore.
 //
 // Once it has begun to copy, it waits up to ten minutes for a store that fails, and continues where it was.
-func Restore(ctx context.Context, node *stele.Node, store Store, p Point, cfg backup.RestoreConfig) (backup.Summary, error) {
+func Restore(ctx context.Context, node *stele.Node, store Store, p Point, cfg backup.RestoreConfig) (_ backup.Summary, err error) {
 	c, err := newClient(store, readPatience)
 	if err != nil {
 		return backup.Summary{}, err
 	}
+	if node == nil {
+		return backup.Summary{}, nilNodeError()
+	}
+	if _, err := node.Internals().Await(ctx, "archive.Restore", 1); err != nil {
+		return backup.Summary{}, err
+	}
+
+	ctx, end := node.Internals().Bind(ctx)
+	defer end(&err)
 
 	s := source{client: c, point: p}
 	for {
@@ -52,11 +61,15 @@ func Restore(ctx context.Context, node *stele.Node, store Store, p Point, cfg ba
 //
 // A query that was left in place never undoes what the restored cluster wrote: after another loss of all
 // disks, RestoreOnce returns ErrRollback. For the same reason, a time in the future is ErrNoPoint.
-func RestoreOnce(ctx context.Context, node *stele.Node, store Store, q Query, cfg backup.RestoreConfig) error {
+func RestoreOnce(ctx context.Context, node *stele.Node, store Store, q Query, cfg backup.RestoreConfig) (err error) {
 	m, err := connect(ctx, node, "archive.RestoreOnce", since.Archive)
 	if err != nil {
 		return err
 	}
+
+	ctx, end := node.Internals().Bind(ctx)
+	defer end(&err)
+
 	c, err := newClient(store, readPatience)
 	if err != nil {
 		return err

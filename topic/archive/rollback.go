@@ -74,11 +74,15 @@ func (m member) reportIgnored(q Query) {
 // checks only the store that it reads. The restored cluster's history then replaces the newest in own.
 //
 // For backup files, p needs only their Time. discard is as Query.Discard. Other errors are those of [Histories].
-func CheckRollback(ctx context.Context, node *stele.Node, own Store, p Point, discard string) error {
+func CheckRollback(ctx context.Context, node *stele.Node, own Store, p Point, discard string) (err error) {
 	m, err := connect(ctx, node, "archive.CheckRollback", since.Archive)
 	if err != nil {
 		return err
 	}
+
+	ctx, end := node.Internals().Bind(ctx)
+	defer end(&err)
+
 	c, err := newClient(own, readPatience)
 	if err != nil {
 		return err

@@ -12,7 +12,8 @@
 // Producer state and ingress records that await delivery are not included.
 //
 // Memory use does not depend on the number of records. All functions are safe for
-// concurrent use.
+// concurrent use. Those that take a node return stele.ErrClosed when it closes, as soon
+// as the caller's reader or writer has returned.
 package backup
 
 import (

@@ -39,7 +39,7 @@ const (
 // After an error the cluster is not known to be restored: do not start the application, and call
 // RestoreOnce again. Errors are those of open and Restore, ErrNotEmpty, and *stele.MemberOnlyError.
 // It needs cluster version 6.
-func RestoreOnce(ctx context.Context, node *stele.Node, cfg RestoreConfig, open func(context.Context) ([]io.Reader, error)) error {
+func RestoreOnce(ctx context.Context, node *stele.Node, cfg RestoreConfig, open func(context.Context) ([]io.Reader, error)) (err error) {
 	const call = "backup.RestoreOnce"
 	c, err := connect(ctx, node, call)
 	if err != nil {
@@ -54,6 +54,9 @@ func RestoreOnce(ctx context.Context, node *stele.Node, cfg RestoreConfig, open 
 	if _, err := node.Internals().Await(ctx, call, since.Archive); err != nil {
 		return err
 	}
+
+	ctx, end := node.Internals().Bind(ctx)
+	defer end(&err)
 
 	for {
 		last, err := c.awaitTurn(ctx)

@@ -86,11 +86,15 @@ type RestoreConfig struct {
 //   - Settled dead letters do not wait again, but discarded ones may be listed as redriven.
 //     Redrive passes over letters from before a Rename of the queue's topic.
 //   - The first CreateQueue or Attach keeps the progress and applies its settings, even if they differ.
-func Restore(ctx context.Context, node *stele.Node, cfg RestoreConfig, archives ...io.Reader) (Summary, error) {
+func Restore(ctx context.Context, node *stele.Node, cfg RestoreConfig, archives ...io.Reader) (_ Summary, err error) {
 	c, err := connect(ctx, node, "backup.Restore")
 	if err != nil {
 		return Summary{}, err
 	}
+
+	ctx, end := node.Internals().Bind(ctx)
+	defer end(&err)
+
 	return c.restore(ctx, cfg, archives, func(ctx context.Context, topics ...storage.Incarnation) error {
 		return wrap(c.Meta.PublishTopics(ctx, topics...), "publish the restored topics")
 	})

@@ -48,7 +48,7 @@ type Config struct {
 //
 // Batches keep their producer's compression. A client that may not restore cannot record the time of
 // the backup for the cluster's metric, and logs a warning.
-func Write(ctx context.Context, node *stele.Node, w io.Writer, cfg Config) (Summary, error) {
+func Write(ctx context.Context, node *stele.Node, w io.Writer, cfg Config) (_ Summary, err error) {
 	since, err := parseCursor(cfg.Since)
 	if err != nil {
 		return Summary{}, err
@@ -61,6 +61,9 @@ func Write(ctx context.Context, node *stele.Node, w io.Writer, cfg Config) (Summ
 	if err != nil {
 		return Summary{}, err
 	}
+
+	ctx, end := node.Internals().Bind(ctx)
+	defer end(&err)
 
 	b := writer{cluster: c, cfg: cfg, out: frameWriter{w: w, version: version1}, since: since}
 	if err := b.run(ctx); err != nil {

@@ -1,6 +1,7 @@
 package service
 
 import (
+	"cmp"
 	"context"
 	"flag"
 	"io"
@@ -122,4 +123,18 @@ func TestRunBesideAProgramThatDefinesName(t *testing.T) {
 	require.NoError(t, Run(ctx, own, program.Args(), cfg, setup))
 	require.Equal(t, "Teas", *name)
 	require.Equal(t, "n1", nodeName)
+}
+
+func TestStartStopsWaitingWhenItsNodeCloses(t *testing.T) {
+	feature.Run(t, 1, func(f *feature.Fixture) {
+		closeAt := time.Now().Add(20 * time.Second) // in a long pause
+		time.AfterFunc(time.Until(closeAt), f.Current().Abort)
+
+		_, err := Start(f.Ctx, f.Current(), Config{Wait: true}, func(ctx context.Context, s *Service) error {
+			_, err := s.Node.ListTopics(ctx)
+			return cmp.Or(err, stele.ErrRetry)
+		})
+		require.ErrorIs(f, err, stele.ErrClosed)
+		require.WithinDuration(f, closeAt, time.Now(), time.Millisecond)
+	})
 }
