@@ -83,7 +83,8 @@ type (
 	// stops, keeps its data and does not open again; see docs/recovery.md.
 	HistoryError = storage.HistoryError
 	// IdentityError reports that the data directory belongs to another node or cluster. Field
-	// names the mismatch, Have is the stored value and Want the configured one.
+	// names the mismatch, Have is the stored value and Want the configured one. A directory that
+	// no cluster can have admitted takes the configured names instead.
 	IdentityError = storage.IdentityError
 	// FormatError reports that the file at Path has an unsupported format, usually that of a
 	// newer release.

@@ -19,6 +19,7 @@ import (
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
 )
 
 // BootstrapOptions configures [Node.Bootstrap]. The zero value is valid.
@@ -132,6 +133,12 @@ func (n *Node) saveGenesis(s membership.State) error {
 		id.Epoch = place.Epoch
 	}
 	return n.store.SetIdentity(id)
+}
+
+// isUnbound reports whether a directory may take other names, because no cluster can have admitted it.
+func isUnbound(id storage.Identity) bool {
+	state, err := membership.DecodeState(id.Genesis)
+	return err == nil && state.Unbound() && id.Node == 0 && id.ClusterID.IsZero()
 }
 
 // bootstrapOrJoin bootstraps a cluster with the initial members, or joins an existing one.
@@ -277,20 +284,22 @@ func (n *Node) watchDiscovery() {
 	}
 }
 
-// clusterNotFound returns the result of a waiting node's last attempt to enter a cluster, if no member
-// responded and none will form by itself. The kind of problem has the advice.
+// clusterNotFound returns the result of a waiting node's last attempt to enter a cluster, if it was refused, or if no
+// member responded and no cluster will form by itself. The kind of problem has the advice.
 func (n *Node) clusterNotFound() (*problem.Kind, error) {
 	joiner := n.initialJoiner.Load()
 	if joiner == nil || n.genesis.State().Belongs() {
 		return nil, nil
+	}
+	if err := n.refusal(joiner); err != nil {
+		return problem.ClusterRefuses, err
 	}
 	if names := n.genesis.Renounced(); len(names) > 0 {
 		return problem.ClusterLost, fmt.Errorf("these nodes have seen an earlier cluster, and form no new one: %s", strings.Join(names, ", "))
 	}
 
 	attempt, ok := errors.AsType[*membership.LeaderlessError](joiner.Waiting())
-	isMember := func(t membership.Tried) bool { return t.Answer == membership.ReplyNotLeader }
-	if !ok || slices.ContainsFunc(attempt.Tried, isMember) {
+	if !ok || slices.ContainsFunc(attempt.Tried, acceptedByMember) {
 		return nil, nil
 	}
 
@@ -299,4 +308,43 @@ func (n *Node) clusterNotFound() (*problem.Kind, error) {
 		kind = problem.ClusterLost
 	}
 	return kind, errors.Join(n.discovery.Err(), attempt)
+}
+
+// acceptedByMember reports whether a member has let a join request in, though it could not decide it.
+func acceptedByMember(t membership.Tried) bool { return t.Answer == membership.ReplyNotLeader }
+
+// refusal returns the reason for which other nodes have refused the last attempt to enter a cluster, or nil.
+func (n *Node) refusal(joiner *membership.Joiner) error {
+	if failed := n.failure(); errors.As(failed, new(*RemovedError)) || errors.As(failed, new(*ConfigError)) {
+		return failed
+	}
+
+	last := joiner.Waiting()
+	attempt, leaderless := errors.AsType[*membership.LeaderlessError](last)
+	switch {
+	case errors.As(last, new(*membership.DeferredError)), errors.As(last, new(*membership.OlderReleaseError)):
+		return last
+	case leaderless && slices.ContainsFunc(attempt.Tried, acceptedByMember):
+		return nil // this node's settings are right, so an address that refuses it is another cluster's
+	case leaderless:
+		return firstRefusal(attempt.Tried)
+	}
+
+	var tried []membership.Tried
+	for _, p := range n.cfg.InitialMembers {
+		tried = append(tried, membership.Tried{Addr: p.Addr, Err: n.net.GenesisError(p.Addr)})
+	}
+	return firstRefusal(tried)
+}
+
+// firstRefusal describes the first of the requests that were refused, and counts the rest. It returns nil if none was.
+func firstRefusal(tried []membership.Tried) error {
+	refused := slices.DeleteFunc(slices.Clone(tried), func(t membership.Tried) bool { return !peers.Refused(t.Err) })
+	switch len(refused) {
+	case 0:
+		return nil
+	case 1:
+		return errors.New(refused[0].String())
+	}
+	return fmt.Errorf("%v (%d addresses refuse this node)", refused[0], len(refused))
 }

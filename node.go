@@ -145,6 +145,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 		Dir:             cfg.Dir,
 		Name:            cfg.Name,
 		Cluster:         cfg.Cluster,
+		Unbound:         isUnbound,
 		JournalFileSize: cfg.JournalBytes,
 		SegmentSize:     cmp.Or(cfg.SegmentBytes, defaultSegment),
 		Logger:          cfg.Logger.Named("storage"),

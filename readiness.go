@@ -15,6 +15,7 @@ import (
 	"github.com/stelelog/stele/internal/node/metadir"
 	"github.com/stelelog/stele/internal/node/startup"
 	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/raftlog"
@@ -206,7 +207,10 @@ func (n *Node) notMemberReason() string {
 	if text == "" {
 		return "opening the node's metadata and partitions"
 	}
-	if kind, err := n.clusterNotFound(); err != nil {
+	switch kind, err := n.clusterNotFound(); {
+	case kind == problem.ClusterRefuses:
+		return fmt.Sprintf("%v; %s", err, text)
+	case err != nil:
 		return fmt.Sprintf("%s, but no member responds. %s The last attempt: %v", text, kind.Advice, err)
 	}
 	if j := n.initialJoiner.Load(); j != nil && j.Waiting() != nil {

@@ -129,7 +129,7 @@ func Admit(f *Facts, r JoinRequest, t *metastore.Tombstone, asked Asked) Admissi
 func tombstoneReason(t *metastore.Tombstone, name string) string {
 	if t.Refused {
 		return fmt.Sprintf("this node is permanently rejected because a live member is already named %q; "+
-			"restart it with another name and an empty directory", name)
+			"restart it with another name", name)
 	}
 	if t.Automatic {
 		return "this node was removed automatically: it joins as a new member when it is started again as a disposable node"

@@ -30,6 +30,8 @@ import (
 //	joined   = cluster id(16) epoch node replica segment-bytes
 //	recovered = plan(16) joined n {node replica name:str addr:str}
 //
+// A left nonce of zeros says that a join request may have admitted the node.
+//
 // Version 3 is written after a forced recovery. Version 2 is written only by a node that
 // joined, so builds that know only version 1 can still open other directories. IDENTITY is
 // replaced atomically. A node that crashes before recording its join sends the request again

@@ -149,6 +149,11 @@ func (g *Genesis) Join(j Joined) error {
 	return err
 }
 
+// markJoin durably records whether a join request may have admitted this node.
+func (g *Genesis) markJoin(marked bool) error {
+	return g.update(func(m *Member) bool { return m.markJoin(marked) })
+}
+
 // ErrAdopted means that this incarnation already belongs to a cluster. It matches
 // raftlog.ErrRefused.
 var ErrAdopted = raftlog.Refused(errors.New("membership: this node already belongs to a cluster"))

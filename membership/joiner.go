@@ -60,6 +60,7 @@ type Joiner struct {
 	loggedOlder bool                          // an OlderReleaseError was logged
 	member      bool                          // Run was called, so this node is a member
 	acceptedBy  string                        // address of the leader that last accepted this node
+	inDoubt     atomic.Bool                   // a request may have admitted this node
 	last        atomic.Pointer[attemptResult] // nil before the first attempt and after a leader is seen
 }
 
@@ -282,9 +283,17 @@ func (j *Joiner) call(ctx context.Context, addr string, req []byte) (Reply, erro
 
 	b, err := j.cfg.Caller.CallAddr(ctx, addr, MethodJoin, req)
 	if err != nil {
+		if raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown {
+			j.inDoubt.Store(true)
+		}
 		return Reply{}, err
 	}
-	return DecodeReply(b)
+
+	reply, err := DecodeReply(b)
+	if err != nil || (reply.Kind == ReplyAccepted && reply.Node != 0) {
+		j.inDoubt.Store(true)
+	}
+	return reply, err
 }
 
 // report logs a failed attempt. A new cause is logged at info level, and an outdated build once
@@ -424,8 +433,18 @@ func Enter(ctx context.Context, g *Genesis, j *Joiner) (State, error) {
 	}
 
 	j.addPeers(notListed.Addrs)
+	j.inDoubt.Store(slices.Contains(g.State().Left, joinMark))
 	for {
+		// The mark precedes the requests, because the node may crash before it gets a response.
+		if err := g.markJoin(true); err != nil {
+			return g.State(), err
+		}
 		reply, err := j.Once(ctx)
+		_, rejected := errors.AsType[*RemovedError](err) // permanently, whatever happened before
+		if err := g.markJoin(j.inDoubt.Load() && !rejected); err != nil {
+			return g.State(), err
+		}
+
 		var other *SettingsError
 		if errors.As(err, &other) {
 			return g.State(), err

@@ -356,7 +356,7 @@ func TestOnlyInitialMembersBootstrap(t *testing.T) {
 		state, err := Enter(ctx, g, s.joiner("a", "b"))
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.False(t, state.Belongs())
-		require.LessOrEqual(t, saves, 1, "it renounces bootstrapping")
+		require.LessOrEqual(t, saves, 2, "it renounces bootstrapping, and notes that its join requests have unknown outcomes")
 		require.Greater(t, slices.Index(s.took(), "b"), 0)
 	})
 }

@@ -75,7 +75,7 @@ func (f *Founding) Node(name string, nonce raftlog.Nonce) (raftlog.NodeID, bool)
 // is sent.
 type State struct {
 	Bound     raftlog.Nonce   // the bootstrapping node (founder) whose probe or reservation was last accepted
-	Left      []raftlog.Nonce // earlier founders, whose probes are now rejected
+	Left      []raftlog.Nonce // earlier founders, whose probes are now rejected; see also joinMark
 	Renounced bool            // the node saw a cluster that does not list it, and will never bootstrap
 	// At most one of Adopted and Joined is set, and it never changes.
 	Adopted *Founding
@@ -102,6 +102,31 @@ func (s State) Place(name string, nonce raftlog.Nonce) (j Joined, ok bool) {
 
 // Belongs reports whether the node is part of a cluster.
 func (s State) Belongs() bool { return s.Adopted != nil || s.Joined != nil }
+
+// Unbound reports whether no cluster can list this incarnation: the node is in none, has accepted no founder,
+// and has had no join request with an unknown outcome.
+func (s State) Unbound() bool {
+	return !s.Belongs() && s.Recovered == nil && s.Bound.IsZero() && len(s.Left) == 0
+}
+
+// joinMark is in State.Left while a join request may have admitted the node. It is no founder's nonce, so
+// releases that do not know it keep it without effect.
+var joinMark raftlog.Nonce
+
+// markJoin adds or removes joinMark, and reports whether State changed.
+func (m *Member) markJoin(marked bool) (changed bool) {
+	if m.State.Belongs() || slices.Contains(m.State.Left, joinMark) == marked {
+		return false
+	}
+
+	left := slices.Clone(m.State.Left)
+	if marked {
+		m.State.Left = append(left, joinMark)
+	} else {
+		m.State.Left = slices.DeleteFunc(left, raftlog.Nonce.IsZero)
+	}
+	return true
+}
 
 // Member is the bootstrap state machine of one node. It does no I/O. Its methods report whether
 // State changed, and the caller must persist a changed State before sending any message.

@@ -185,7 +185,7 @@ func (s *Steward) reportRejected(name string, nonce raftlog.Nonce, holder raftlo
 		zap.String("name", name),
 		zap.Stringer("holder", holder))
 	s.cfg.Problems.Note(problem.JoinRefused, problem.Subject{Node: name},
-		"a second node has asked to join with the name of this live member; give it another name and an empty directory")
+		"a second node has asked to join with the name of this live member; give it another name")
 	s.emit(Event{Kind: EventRefused, Name: name, Reason: fmt.Sprintf("the name belongs to node %d, which is alive", holder)})
 }
 

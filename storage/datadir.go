@@ -50,8 +50,8 @@ func (e *ForeignError) Error() string {
 
 // openDataDir creates the directory if necessary, locks it and reads its identity, or initializes
 // it if it is empty. LOCK, FORMAT and temporary files do not count as content. On error the
-// lock is released.
-func openDataDir(fsys FS, dir, name, cluster string, random func() uint64) (_ *dataDir, err error) {
+// lock is released. unbound is Config.Unbound.
+func openDataDir(fsys FS, dir, name, cluster string, random func() uint64, unbound func(Identity) bool) (_ *dataDir, err error) {
 	// Do not leave a LOCK file in an unrelated directory.
 	if err := checkForeign(fsys, dir); err != nil {
 		return nil, err
@@ -64,7 +64,7 @@ func openDataDir(fsys FS, dir, name, cluster string, random func() uint64) (_ *d
 	if h.lock, err = lockDir(fsys, dir); err != nil {
 		return nil, err
 	}
-	if err := h.identify(name, cluster, random); err != nil {
+	if err := h.identify(name, cluster, random, unbound); err != nil {
 		return nil, errors.Join(err, h.close())
 	}
 	return h, nil
@@ -72,7 +72,7 @@ func openDataDir(fsys FS, dir, name, cluster string, random func() uint64) (_ *d
 
 func (h *dataDir) close() error { return h.lock.Close() }
 
-func (h *dataDir) identify(name, cluster string, random func() uint64) error {
+func (h *dataDir) identify(name, cluster string, random func() uint64, unbound func(Identity) bool) error {
 	empty, err := isEmpty(h.fs, h.dir)
 	if err != nil {
 		return fmt.Errorf("storage: list %s: %w", h.dir, err)
@@ -105,8 +105,14 @@ func (h *dataDir) identify(name, cluster string, random func() uint64) error {
 		return &DamageError{Path: path, Reason: "is missing", Err: err}
 	case err != nil:
 		return err
-	default:
-		if err := id.check(path, name, cluster); err != nil {
+	}
+
+	if mismatch := id.check(path, name, cluster); mismatch != nil {
+		if unbound == nil || !unbound(id) {
+			return mismatch
+		}
+		id = id.renamed(name, cluster, random)
+		if err := h.writeLocked(id); err != nil { // h is not shared yet
 			return err
 		}
 	}

@@ -16,9 +16,9 @@ import (
 // Identity identifies the node that owns a data directory. A new directory has only the nonce
 // and the names. The rest is set when the node joins a cluster.
 type Identity struct {
-	Nonce     Nonce  // random ID of this data directory; only Renew changes it
-	Name      string // the node's configured name; immutable
-	Cluster   string // the cluster's name; immutable
+	Nonce     Nonce  // random ID of this data directory; only Renew and Config.Unbound change it
+	Name      string // the node's configured name; only Config.Unbound changes it
+	Cluster   string // the cluster's name; only Config.Unbound changes it
 	ClusterID ClusterID
 	Epoch     uint64 // recovery epoch
 	Node      NodeID // 0 until assigned
@@ -183,6 +183,16 @@ func newNonce(random func() uint64) (nonce Nonce) {
 		binary.BigEndian.PutUint64(nonce[8:], random())
 	}
 	return nonce
+}
+
+// renamed returns the identity that replaces an unbound one. Its nonce is new, because a cluster may have
+// rejected the old one permanently.
+func (id Identity) renamed(name, cluster string, random func() uint64) Identity {
+	next := Identity{Nonce: newNonce(random), Name: name, Cluster: cluster}
+	if cluster == id.Cluster {
+		next.Genesis = id.Genesis
+	}
+	return next
 }
 
 // check compares the identity with what was configured.

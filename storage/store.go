@@ -22,9 +22,13 @@ type Config struct {
 	// Dir is the data directory, which is created if necessary. It is required.
 	Dir string
 	// Name and Cluster are the names of the node and its cluster. A new directory stores them,
-	// and later Opens must pass the same.
+	// and later Opens must pass the same, unless Unbound allows others.
 	Name    string
 	Cluster string
+	// Unbound, if not nil, is called when the directory has other names. It reports whether no cluster can know
+	// the directory by the given identity. The directory then durably takes the configured names and a new nonce.
+	// It keeps Identity.Genesis only if the cluster's name stays.
+	Unbound func(Identity) bool
 	// JournalFileSize is the size in bytes at which the journal moves to another file: 16 KiB to
 	// 1 GiB. The default is 128 MiB. A large write may exceed it.
 	JournalFileSize int64
@@ -186,7 +190,7 @@ func Open(cfg Config) (*Store, error) {
 		cfg.LogBufferSize = min(cfg.LogBufferSize, cfg.Reserve/4)
 	}
 
-	h, err := openDataDir(cfg.FS, cfg.Dir, cfg.Name, cfg.Cluster, cfg.Rand)
+	h, err := openDataDir(cfg.FS, cfg.Dir, cfg.Name, cfg.Cluster, cfg.Rand, cfg.Unbound)
 	if err != nil {
 		return nil, err
 	}

@@ -154,6 +154,7 @@ var variants = []*Kind{
 	HaltedBySoleMember,
 	ClusterLost,
 	SystemTopicOffline,
+	ClusterRefuses,
 	KafkaNotCommitting,
 	RecurringJobsWaiting,
 	JobsTimingOut,

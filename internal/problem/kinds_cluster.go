@@ -163,6 +163,10 @@ var (
 			"stop all nodes, empty all data directories, "+
 			"and start the nodes as after the loss of every disk (see docs/recovery.md). "+
 			"Include the directories that were empty when their nodes last started.")
+	ClusterRefuses = ClusterNotFound.variant("If other nodes respond and refuse it",
+		"The detail gives the reason. Unless that ends by itself, correct the setting that it names, "+
+			"and start the node again with the same directory. "+
+			"If an address is not that of a node of this cluster, remove it from the node's settings or from discovery.")
 	ClusterDuplicated = &Kind{
 		Code:     "cluster_duplicated",
 		Critical: true,

@@ -8,6 +8,7 @@ import (
 	"net"
 	"syscall"
 
+	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/transport"
 )
 
@@ -33,7 +34,7 @@ func explain(ctx context.Context, cluster, addr string, err error) error {
 	switch {
 	case errors.As(err, &refused):
 		text = addr + " " + describeHandshake(cluster, refused)
-	case errors.Is(err, io.EOF), errors.Is(err, syscall.ECONNRESET):
+	case closed(err):
 		text = fmt.Sprintf("%s closed the connection: check that it is a node of cluster %q, and that both sides or neither use TLS",
 			addr, cluster)
 	case ctx.Err() != nil:
@@ -45,6 +46,17 @@ func explain(ctx context.Context, cluster, addr string, err error) error {
 	}
 	return &noResponseError{text, err}
 }
+
+// Refused reports whether the error of a bootstrap or join request says that a peer runs, and does not accept
+// this node.
+func Refused(err error) bool {
+	_, handshake := errors.AsType[*transport.HandshakeError](err)
+	_, response := errors.AsType[*transport.RemoteError](err)
+	beforeRequest := errors.Is(err, transport.ErrUnreachable) // later, a peer that crashes closes the connection too
+	return handshake || (closed(err) && beforeRequest) || (response && raftlog.OutcomeOf(err) == raftlog.OutcomeRefused)
+}
+
+func closed(err error) bool { return errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) }
 
 // describeHandshake describes a failed handshake.
 func describeHandshake(cluster string, h *transport.HandshakeError) string {

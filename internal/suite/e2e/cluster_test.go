@@ -401,7 +401,7 @@ func TestOpenRefuses(t *testing.T) {
 			require.NotEmpty(t, configError.Allowed)
 			require.Equal(t, stele.OutcomeRefused, stele.OutcomeOf(err))
 		}
-		c.Start(0)
+		c.StartAll() // only a member's directory is bound to its name
 		_, err := stele.Open(t.Context(), c.Config(0))
 		require.ErrorIs(t, err, stele.ErrLocked)
 		require.Equal(t, stele.OutcomeRetry, stele.OutcomeOf(err))
