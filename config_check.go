@@ -91,7 +91,7 @@ func (c *Config) validateHTTPListener() error {
 
 	switch {
 	case onHTTP && !c.authenticates():
-		return &ConfigError{"Secret", "unset", "a secret, or TLS, when Listener is from httptransport: " +
+		return &ConfigError{"Secret", "unset", "a secret, or TLS that verifies peers, when Listener is from httptransport: " +
 			"otherwise anyone who can reach the HTTP server has the rights of a member"}
 	case onHTTP && c.Dialer == nil:
 		return &ConfigError{"Dialer", "unset", "httptransport.Dialer when Listener is from httptransport"}

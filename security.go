@@ -85,10 +85,18 @@ func (c *Config) hasOpenPort() bool {
 
 // authenticates reports whether the node asks its peers for a credential.
 func (c *Config) authenticates() bool {
-	if s := c.ServerTLS; s != nil && (s.ClientAuth != tls.NoClientCert || s.GetConfigForClient != nil) {
-		return true // otherwise it only encrypts
+	return c.TLS != nil || c.Secret != nil || c.LoadSecrets != nil || verifiesPeers(c.ServerTLS)
+}
+
+// verifiesPeers reports whether a server with these settings may reject a stranger. Otherwise it only
+// encrypts: the weaker values of ClientAuth admit a peer that has no certificate, or a self-signed one.
+func verifiesPeers(s *tls.Config) bool {
+	if s == nil {
+		return false
 	}
-	return c.TLS != nil || c.Secret != nil || c.LoadSecrets != nil
+
+	hostVerifies := s.ClientAuth != tls.NoClientCert && (s.VerifyPeerCertificate != nil || s.VerifyConnection != nil)
+	return s.ClientAuth == tls.RequireAndVerifyClientCert || s.GetConfigForClient != nil || hostVerifies
 }
 
 // validateSecurity validates the TLS and Secret settings.

@@ -148,6 +148,10 @@ func TestOpenRefusesTheListenerWithoutACredential(t *testing.T) {
 			c.ClientTLS = new(tls.Config)
 		}
 	}
+	ownCheck := func(c *stele.Config) {
+		serverTLS(tls.RequireAnyClientCert)(c)
+		c.ServerTLS.VerifyConnection = func(tls.ConnectionState) error { return nil }
+	}
 
 	for name, c := range map[string]struct {
 		change func(*stele.Config)
@@ -156,6 +160,9 @@ func TestOpenRefusesTheListenerWithoutACredential(t *testing.T) {
 		"nothing":          {func(*stele.Config) {}, "Secret"},
 		"wrapped listener": {func(c *stele.Config) { c.Listener = struct{ net.Listener }{c.Listener} }, "Secret"},
 		"only encryption":  {serverTLS(tls.NoClientCert), "Secret"},
+		"unchecked cert":   {serverTLS(tls.RequestClientCert), "Secret"},
+		"any cert":         {serverTLS(tls.RequireAnyClientCert), "Secret"},
+		"optional cert":    {serverTLS(tls.VerifyClientCertIfGiven), "Secret"},
 		"no dialer":        {func(c *stele.Config) { c.Secret, c.Dialer = secret, nil }, "Dialer"},
 
 		// These pass, and fail the check that follows.
@@ -163,6 +170,7 @@ func TestOpenRefusesTheListenerWithoutACredential(t *testing.T) {
 		"LoadSecrets":      {func(c *stele.Config) { c.LoadSecrets = loadSecrets }, "Tick"},
 		"TLS":              {func(c *stele.Config) { c.TLS = &stele.TLS{CertFile: "a", KeyFile: "b", CAFile: "c"} }, "Tick"},
 		"mutual ServerTLS": {serverTLS(tls.RequireAndVerifyClientCert), "Tick"},
+		"the host's check": {ownCheck, "Tick"},
 		"ignored listener": {func(c *stele.Config) { c.Transport = transport.NewNetwork(0, nil).Transport("a") }, "Tick"},
 		"another listener": {func(c *stele.Config) { c.Listener = addressless{} }, "Tick"},
 	} {
