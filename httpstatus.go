@@ -5,7 +5,9 @@ import (
 	"net/http"
 	"slices"
 
+	"github.com/stelelog/stele/internal/node/startup"
 	"github.com/stelelog/stele/internal/storeerr"
+	"github.com/stelelog/stele/metastore"
 )
 
 // HTTPStatus returns the status with which an HTTP handler should report err, an error of this
@@ -13,8 +15,8 @@ import (
 //
 //	200  err is nil
 //	404  the topic, member, group, queue, key or lease does not exist, or the topic was deleted
-//	409  the request conflicts with the current state, as with ErrTopicExists or a *BlockedError
-//	503  the outcome is Retry, or this node or reader cannot serve, as after the node's removal
+//	409  the request conflicts with the current state, as with ErrTopicExists, a *BlockedError or a *TopicRetiredError
+//	503  the outcome is Retry, or this node or reader cannot serve, as after the node's failure or removal
 //	400  any other error with the outcome Refused
 //	500  the outcome is Unknown, or the error is not from this module
 //
@@ -39,7 +41,7 @@ var statusRules = []struct {
 }{
 	{http.StatusNotFound, isAny(ErrTopicNotFound, ErrNotQuarantined)},
 	{http.StatusNotFound, hasType[*NoMemberError]},
-	{http.StatusConflict, isAny(ErrTopicExists, storeerr.KeyConflict)},
+	{http.StatusConflict, isAny(ErrTopicExists, storeerr.KeyConflict, storeerr.LeaseHeld)},
 	{http.StatusConflict, hasType[*BlockedError]},
 	{http.StatusConflict, hasType[*NoVoteError]},
 	{http.StatusConflict, hasType[*ReclaimError]},
@@ -57,7 +59,9 @@ var statusRules = []struct {
 // cannotServe reports whether err describes this node and not the request, which another node
 // may serve.
 func cannotServe(err error) bool {
-	return errors.Is(err, ErrClosed) ||
+	return isAny(ErrClosed, metastore.ErrStateDiverged, metastore.ErrLogLost, metastore.ErrStateLost)(err) ||
+		hasType[startup.Failure](err) ||
+		hasType[*ClusterReplacedError](err) ||
 		hasType[*RemovedError](err) ||
 		hasType[*EpochFencedError](err) ||
 		hasType[*HistoryError](err) ||

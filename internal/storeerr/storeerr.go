@@ -12,5 +12,6 @@ import (
 var (
 	KeyNotFound  = raftlog.Refused(errors.New("kv: key not found"))
 	KeyConflict  = raftlog.Refused(errors.New("kv: key has another revision"))
+	LeaseHeld    = raftlog.Refused(errors.New("lease: held by another"))
 	LeaseNotHeld = raftlog.Refused(errors.New("lease: not held"))
 )

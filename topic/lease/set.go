@@ -39,7 +39,7 @@ import (
 // The outcome of these errors is Refused.
 var (
 	// ErrHeld means that the lease has another holder.
-	ErrHeld = raftlog.Refused(errors.New("lease: held by another"))
+	ErrHeld = storeerr.LeaseHeld
 	// ErrNotHeld means that the lease has no holder, or not the one that the call names.
 	ErrNotHeld = storeerr.LeaseNotHeld
 	// ErrTooMany means that 100,000 leases of the set are held.

@@ -29,5 +29,12 @@ func WithOutcome(err error) error {
 			"move the directory away and start the node with an empty one, "+
 			"so that it rejoins and copies the data from its peers (not possible in a single-node cluster)", err)
 	}
-	return raftlog.Refused(err)
+	return raftlog.Refused(Failure{err})
 }
+
+// A Failure marks an error as a fault of the node, such as a disk error, and not of the request that
+// it refuses. It has the text of that error.
+type Failure struct{ error }
+
+// Unwrap returns the marked error.
+func (f Failure) Unwrap() error { return f.error }
