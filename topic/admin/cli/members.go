@@ -175,7 +175,7 @@ To remove a node that has failed, use -if-dead. Unlike -force, it refuses to rem
 that is not marked dead, or to leave fewer than three voters, even with -when-possible.
 
 -plan shows what would happen and changes nothing. It exits with status 5 if the
-decommission is blocked, unless you also give -when-possible.
+decommission would be refused with the same flags.
 `
 
 func runDecommission(ctx context.Context, args []string, con console) error {
@@ -237,7 +237,7 @@ func runDecommission(ctx context.Context, args []string, con console) error {
 	})
 }
 
-// planDecommission shows what a decommission would do. It fails if that is blocked, unless whenPossible is set.
+// planDecommission shows what a decommission would do. It fails if the decommission would be refused.
 func (f *flags) planDecommission(ctx context.Context, c *client.Client, path string, q url.Values, whenPossible bool) error {
 	var a api.PlanAnswer
 	if err := c.CallJSON(ctx, http.MethodGet, path, q, nil, &a); err != nil {
@@ -247,7 +247,11 @@ func (f *flags) planDecommission(ctx context.Context, c *client.Client, path str
 		return err
 	}
 
-	if len(a.Blocked) > 0 && !whenPossible {
+	refuses := func(b api.BlockInfo) bool {
+		failsIfDead := q.Has("if-dead") && (b.Code == stele.BlockAlive.String() || b.Code == stele.BlockVoters.String())
+		return !whenPossible || failsIfDead
+	}
+	if slices.ContainsFunc(a.Blocked, refuses) {
 		return cmdline.Exit(cmdline.ExitBlocked, a.Name+" cannot leave as things are")
 	}
 	return nil

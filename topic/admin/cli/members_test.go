@@ -280,6 +280,9 @@ func TestMembersAPI(t *testing.T) {
 	code, _, errs = runHere(t.Context(), nil, "decommission", "-name", "a", "-if-dead", "-http", web)
 	require.NotZero(t, code)
 	require.Contains(t, errs, "it is not marked dead")
+
+	code, _, errs = runHere(t.Context(), nil, "decommission", "-name", "a", "-plan", "-if-dead", "-when-possible", "-http", web)
+	require.Equal(t, cmdline.ExitBlocked, code, errs)
 }
 
 // Forget asks for the replica that it is given, and says what came of it. Only a fake
