@@ -2,6 +2,7 @@ package httptransport_test
 
 import (
 	"context"
+	"log"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
@@ -47,7 +48,8 @@ func TestREADME(t *testing.T) {
 	check(node.WaitInSync(ctx)) // promoted to voter
 	leaving, err := node.Decommission(ctx, "c", stele.DecommissionOptions{})
 	check(err)
-	check(leaving.Wait(ctx)) // c's replicas have moved, and its directory can never return
+	check(leaving.Wait(ctx))        // c's replicas have moved, and its directory can never return
+	log.Print(node.Quarantine(ctx)) // data that d keeps but does not serve
 
 	require.True(t, node.AppliedCaughtUp())
 	var seats []string
