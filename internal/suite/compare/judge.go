@@ -47,8 +47,10 @@ func worse(release, tree runs) (names []string) {
 			continue
 		}
 
-		// A call that takes long, or a record that takes space, is better than a failure.
-		if allowed.isCost && succeedsMore(release, tree, row+"success") {
+		// A call that takes long, or a record that takes space, is better than a failure. The features share
+		// their disks, so the successes of one also slow the others down.
+		whole := path.Join("cluster", path.Base(row), "success")
+		if allowed.isCost && (succeedsMore(release, tree, row+"success") || succeedsMore(release, tree, whole)) {
 			continue
 		}
 
@@ -66,7 +68,7 @@ func worse(release, tree runs) (names []string) {
 }
 
 func succeedsMore(release, tree runs, name string) bool {
-	return mean(tree.values(name)) > mean(release.values(name))+0.02
+	return mean(tree.values(name)) > mean(release.values(name))+tolerances["success"].absolute
 }
 
 func mean(values []float64) (m float64) {
