@@ -17,8 +17,7 @@ const (
 	Max = 500
 	// OtherName labels the sum of the rest. It is no valid name of a topic.
 	OtherName = "+other"
-	// Linger is how long a counter outlasts its last user, so that scrapes get its last value and a short pause
-	// does not reset it.
+	// Linger is how long a counter is listed after its last user, so that scrapes get its last value.
 	Linger = 10 * time.Minute
 	// pruneEvery bounds how often a full set looks for room.
 	pruneEvery = time.Second
@@ -31,8 +30,9 @@ type Key struct{ Topic, Name string }
 var Other = Key{OtherName, OtherName}
 
 // A Set holds counters by key. A counter ends with its topic, or once it has had no user for Linger: a node does not
-// learn that a queue or group was deleted unless it works for it. The zero value is empty. It is safe for concurrent
-// use if V is.
+// learn that a queue or group was deleted unless it works for it. Such a counter keeps its value until its place is
+// needed, because a later user that started from zero would falsify rates. The zero value is empty. It is safe for
+// concurrent use if V is.
 type Set[V any] struct {
 	// Deleted, if not nil, reports whether a topic is gone. It is called with the set's lock held.
 	Deleted func(topic string) bool
@@ -47,6 +47,8 @@ type entry[V any] struct {
 	users    int
 	released time.Time // monotonic; when the last user left
 }
+
+func (e *entry[V]) idle(now time.Time) bool { return e.users == 0 && now.Sub(e.released) >= Linger }
 
 // Use returns the value of k, or that of Other if k is new and the set is full. The caller must call release once.
 func (s *Set[V]) Use(k Key) (_ *V, release func()) {
@@ -96,11 +98,14 @@ func (s *Set[V]) End(deleted func(Key) bool) {
 func (s *Set[V]) All() map[Key]*V {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.pruneLocked()
 
+	now := clock.System().Now()
 	all := make(map[Key]*V, len(s.entries))
 	for k, e := range s.entries {
-		if !s.topicDeleted(k) { // a user may not have noticed yet
+		switch deleted := s.topicDeleted(k); {
+		case deleted && e.users == 0:
+			delete(s.entries, k)
+		case !deleted && !e.idle(now): // a user may not have noticed the deletion yet
 			all[k] = &e.value
 		}
 	}
@@ -118,7 +123,7 @@ func (s *Set[V]) fullLocked() bool {
 func (s *Set[V]) pruneLocked() {
 	s.pruned = clock.System().Now()
 	maps.DeleteFunc(s.entries, func(k Key, e *entry[V]) bool {
-		return e.users == 0 && (s.pruned.Sub(e.released) >= Linger || s.topicDeleted(k))
+		return e.idle(s.pruned) || (e.users == 0 && s.topicDeleted(k))
 	})
 }
 

@@ -57,3 +57,24 @@ func TestCountersEndWithTheirSubjectAndFreeTheirPlace(t *testing.T) {
 		require.Len(t, counters.All(), Max-3, "only those in use stay, however idle")
 	})
 }
+
+// A consumer that runs every hour may finish between two scrapes. From zero, its counter would never seem to rise.
+func TestIdleCounterResumesUnlessItsPlaceWasNeeded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var counters Set[int]
+		hourly := Key{"t", "hourly"}
+		*counters.Get(hourly) += 5
+
+		time.Sleep(time.Hour)
+		require.Empty(t, counters.All())
+		require.Equal(t, 5, *counters.Get(hourly))
+		require.Contains(t, counters.All(), hourly)
+
+		time.Sleep(time.Hour)
+		for i := range Max {
+			counters.Get(Key{"t", fmt.Sprint(i)})
+		}
+		require.Len(t, counters.All(), Max)
+		require.NotContains(t, counters.All(), Other)
+	})
+}
