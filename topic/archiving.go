@@ -166,6 +166,12 @@ func (m *Manager) writing() bool {
 	return slices.ContainsFunc(m.allReplicas(), func(r *replica) bool { return r.commands.Load() > 0 || r.part.Writing() })
 }
 
+// recallJobs implements archiving.Member.Recall.
+func (m *Manager) recallJobs(ctx context.Context) {
+	m.stopping.Begin()
+	m.stopping.Recall(ctx)
+}
+
 func (m *Manager) serveArchiving(ctx context.Context, req []byte) []byte {
 	ctx, cancel := request.Bind(ctx, m.lifetime)
 	defer cancel()

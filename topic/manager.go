@@ -349,6 +349,7 @@ func (m *Manager) startWorkers() {
 		Time:       m.time,
 		AwaitPoint: m.awaitPoint,
 		Writing:    m.writing,
+		Recall:     m.recallJobs,
 		Go:         extHost{m}.Go,
 	}
 	m.mover = &move.Mover{

@@ -261,6 +261,50 @@ func TestFinalPointHasEveryAcknowledgedWrite(t *testing.T) {
 	}
 }
 
+// A frozen member would refuse the return of a job, whose lease then expires like that of a crash.
+func TestStopOfTheClusterUsesUpNoAttempt(t *testing.T) {
+	for _, nodes := range []int{1, 3} {
+		t.Run(fmt.Sprint(nodes, " nodes"), func(t *testing.T) {
+			longtest.SkipSlow(t)
+			virtual.Test(t, func(t *testing.T) {
+				s := startStoppable(t, nodes, false)
+				s.Create("jobs", stele.TopicConfig{})
+				q, err := s.sim.Node(0).CreateQueue(s.Ctx, "jobs", "q", stele.QueueConfig{})
+				require.NoError(t, err)
+				s.Write("jobs", 0, feature.Words("job")...)
+
+				running := make(chan struct{})
+				var worker sync.WaitGroup
+				worker.Go(func() {
+					_ = q.Run(s.Ctx, func(ctx context.Context, _ stele.QueueMessage) error { // it ends with the node
+						close(running)
+						<-ctx.Done()
+						return ctx.Err()
+					})
+				})
+				<-running
+
+				s.terminateAll(0)
+				worker.Wait()
+
+				for i := range nodes {
+					s.sim.Kill(i)
+				}
+				for i := range nodes {
+					s.sim.Start(i)
+				}
+				s.Allow(5 * time.Minute) // for a lease to expire
+
+				q, err = s.sim.Node(0).OpenQueue(s.Ctx, "jobs", "q")
+				require.NoError(t, err)
+				jobs, err := q.Receive(s.Ctx, 1)
+				require.NoError(t, err)
+				require.Equal(t, 1, jobs[0].Attempt)
+			})
+		})
+	}
+}
+
 func TestRollingRestartDelaysNoWrite(t *testing.T) {
 	longtest.SkipSlow(t)
 	virtual.Test(t, func(t *testing.T) {

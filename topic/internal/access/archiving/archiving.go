@@ -57,6 +57,7 @@ type Member struct {
 
 	AwaitPoint func(context.Context) error // waits until the archive has all that was committed before the call
 	Writing    func() bool                 // reports whether a write that this node has proposed has no result yet
+	Recall     func(context.Context)       // makes the workers of queues return their jobs, because the node closes
 	Go         func(func()) bool           // starts a goroutine that the node awaits, unless it has closed
 
 	stage    atomic.Uint32

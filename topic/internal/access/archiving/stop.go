@@ -18,8 +18,12 @@ import (
 // A member reports that it is closing, and only then asks the others. Of two members that close at once, at
 // least one therefore sees the other, and those that close without a final point leave a majority.
 
-// stagePoll is how often a closing member asks whether the others have finished their work.
-const stagePoll = 100 * time.Millisecond
+const (
+	// stagePoll is how often a closing member asks whether the others have finished their work.
+	stagePoll = 100 * time.Millisecond
+	// recallTimeout bounds the return of jobs. It outlasts the wait for a handler that ignores its context.
+	recallTimeout = time.Second
+)
 
 // A stage says how far a member has stopped. The values up to closing are on the wire.
 type stage uint8
@@ -84,7 +88,7 @@ func (m *Member) AnnounceStop() { m.stage.CompareAndSwap(uint32(staying), uint32
 // LastPoint has a point written before the node closes, which it then must. If the whole cluster stops, its members
 // acknowledge no write that the point lacks. An error says why the archive may lack writes.
 //
-// It takes up to four steps, each of which lasts for at most step. hasStopped reports whether a member that does not
+// It takes up to five steps, each of which lasts for at most step. hasStopped reports whether a member that does not
 // respond has announced its stop.
 func (m *Member) LastPoint(ctx context.Context, step time.Duration, hasStopped func(storage.NodeID) bool) error {
 	m.AnnounceStop()
@@ -104,6 +108,14 @@ func (m *Member) LastPoint(ctx context.Context, step time.Duration, hasStopped f
 	})
 	if ctx.Err() != nil {
 		return err
+	}
+
+	// A frozen cluster would refuse the jobs that Close returns, and each would lose an attempt. The other members
+	// wait for this, because the stage is not closing yet.
+	if !m.freezer.frozen.Load() {
+		recalling, cancel := clock.WithTimeout(ctx, m.Env.Clock, min(step, recallTimeout))
+		m.Recall(recalling)
+		cancel()
 	}
 
 	m.stage.Store(uint32(closing))
