@@ -26,6 +26,13 @@ func (n *Network) SetLink(address string, l Link) {
 	m.down.set(l)
 }
 
+// Stall makes the link of the machine with an address carry nothing for a time. It needs a link with a rate.
+func (n *Network) Stall(address string, d time.Duration) {
+	m := n.machine(address)
+	m.up.stall(d)
+	m.down.stall(d)
+}
+
 // Traffic returns the bytes that the machine with an address has sent and received.
 func (n *Network) Traffic(address string) (sent, received int64) {
 	m := n.machine(address)
@@ -51,6 +58,13 @@ func (d *direction) set(l Link) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.link = l
+}
+
+func (d *direction) stall(lasting time.Duration) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	now := clock.System().Now()
+	d.free = now.Add(max(d.free.Sub(now), 0) + lasting)
 }
 
 func (d *direction) total() int64 {

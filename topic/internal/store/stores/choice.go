@@ -17,6 +17,7 @@ import (
 // before has failed or has had its head start, and the first response wins. The local copy goes first,
 // and then the last winner. A local copy that stays silent loses its head start, until it has caught up.
 // One that fails at once, as while it starts, has cost nothing and loses nothing.
+// A read that would wait for two remote replicas at once needs the budget in hedge.go.
 // Now and then a remote call gives only the shortest head start, so that a far replica loses to a near one.
 
 const (
@@ -74,6 +75,13 @@ func (c *choice) prefer(previous, winner storage.NodeID, silent []storage.NodeID
 	if slices.Contains(silent, local) {
 		c.overtaken.Store(true)
 		c.missed.CompareAndSwap(nil, new(headStart))
+	}
+}
+
+// putWinnerFirst moves the last winner to the front of nodes, if it is among them.
+func (c *choice) putWinnerFirst(nodes []storage.NodeID) {
+	if i := slices.Index(nodes, storage.NodeID(c.winner.Load())); i > 0 {
+		nodes[0], nodes[i] = nodes[i], nodes[0]
 	}
 }
 

@@ -40,6 +40,7 @@ type Handle struct {
 	written   atomic.Int64 // offset after the newest command of this node
 	window    window
 	choice    choice
+	hedges    hedgeBudget
 	storeTime clustertime.Estimate
 	worker    atomic.Pointer[worker] // nil unless the store runs here
 	warned    sync.Map               // has the messages of Reference.WarnOnce as keys
@@ -215,6 +216,11 @@ func (h *Handle) tryEach(ctx context.Context, nodes []storage.NodeID, s *search)
 	// A long poll says nothing about distance, and checkLocal decides about the local copy.
 	contest := s.wait == 0 && !slices.Contains(nodes, env.Node) && h.choice.contestDue()
 
+	// Contests and long polls hedge rarely in any case, and a write must not wait for the budget of reads.
+	budgeted := (q.op == opQuery || q.op == opLinearizableQuery) && s.wait == 0 && !contest
+	firstLead := headStartOf(ctx).duration()
+	var held time.Duration // how long the budget has delayed the next attempt, which counts as its head start
+
 	for asked, ended := 0, 0; ended < len(nodes); {
 		var turn <-chan time.Time
 		if asked < len(nodes) {
@@ -232,23 +238,41 @@ func (h *Handle) tryEach(ctx context.Context, nodes []storage.NodeID, s *search)
 			if contest {
 				lead = maxHalvings
 			}
-			timer := env.Clock.NewTimer(s.wait + lead.duration())
+			timer := env.Clock.NewTimer(s.wait + max(lead.duration()-held, 0))
 			defer timer.Stop()
 			turn = timer.C()
+			held = 0
 		}
 
 		var o outcome
 		select {
 		case <-turn:
-			continue
+			// The local copy does not use the link.
+			if !budgeted || asked == len(nodes) || nodes[asked-1] == env.Node {
+				continue
+			}
+
+			due := clock.System().Now()
+			var hedge bool
+			if o, hedge = h.awaitHedge(ctx, nodes[asked-1], firstLead, outcomes); hedge {
+				held = clock.System().Now().Sub(due)
+				h.choice.putWinnerFirst(nodes[asked:]) // another read may have found the next replica silent too
+				continue
+			}
 		case <-ctx.Done():
 		case o = <-outcomes:
+		}
+		if o.node != 0 {
 			ended++
 		}
 
 		switch {
 		case o.node != 0 && o.err == nil:
 			h.choice.prefer(s.winner, o.node, silent, env.Node)
+			if budgeted {
+				beaten := silent[:slices.Index(silent, o.node)]
+				h.hedges.noteResponse(o.node, beaten, firstLead, clock.System().Now())
+			}
 			return o.response, true
 		case ctx.Err() != nil, env.Life.Err() != nil:
 			if ctx.Err() == context.DeadlineExceeded && s.wait == 0 {

@@ -1,0 +1,117 @@
+package stores
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/storage"
+)
+
+// A read that asks a further replica while it still waits for a remote one is hedged. If a full link is the reason
+// for the delay, the second response makes it worse, and soon every read is hedged. Hedges therefore have a
+// budget that responses refill, as in gRPC.
+//
+// The budget must not slow a failover. If a replica has responded to no read for a head start, one read may
+// hedge without the budget. Once a hedge has won against such a replica, the link is known to work, and all
+// reads that wait for that replica hedge for free.
+
+const (
+	// responsesPerHedge is how many responses pay for one hedge.
+	responsesPerHedge = 10
+	// hedgeBurst is how many hedges a full budget allows.
+	hedgeBurst = 10
+	// maxReplicaRecords bounds what a budget remembers. A store has few replicas, but they move from node to node.
+	maxReplicaRecords = 64
+)
+
+// A hedgeBudget decides when the reads of a handle may hedge. It is safe for concurrent use.
+type hedgeBudget struct {
+	outran notify.Signal // a replica has been outrun
+
+	mu       sync.Mutex
+	debt     int // the responses that must arrive until the budget is full
+	replicas map[storage.NodeID]*replicaRecord
+}
+
+// A replicaRecord is what has happened since a replica last won a read.
+type replicaRecord struct {
+	responded time.Time
+	probed    time.Time // when a read that waited for it last hedged without the budget
+	outrun    bool      // a hedge has won while it was silent
+}
+
+func (b *hedgeBudget) recordLocked(node storage.NodeID) *replicaRecord {
+	if b.replicas[node] == nil {
+		if b.replicas == nil || len(b.replicas) == maxReplicaRecords {
+			b.replicas = map[storage.NodeID]*replicaRecord{}
+		}
+		b.replicas[node] = new(replicaRecord)
+	}
+	return b.replicas[node]
+}
+
+// take grants a hedge to a read that has given a replica the head start lead, and returns 0. Otherwise it returns
+// how soon the read should ask again.
+func (b *hedgeBudget) take(waitsFor storage.NodeID, lead time.Duration, now time.Time) time.Duration {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+
+	r := b.recordLocked(waitsFor)
+	if r.outrun {
+		return 0
+	}
+	if b.debt+responsesPerHedge <= hedgeBurst*responsesPerHedge {
+		b.debt += responsesPerHedge
+		return 0
+	}
+
+	// A dead replica sends no responses that would refill the budget.
+	if quiet := min(now.Sub(r.responded), now.Sub(r.probed)); quiet < lead {
+		return lead - quiet
+	}
+	r.probed = now
+	return 0
+}
+
+// noteResponse notes that winner has responded to a read with the head start lead. The read was still waiting for
+// the replicas in beaten, which it had asked earlier.
+func (b *hedgeBudget) noteResponse(winner storage.NodeID, beaten []storage.NodeID, lead time.Duration, now time.Time) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+
+	b.debt = max(b.debt-1, 0)
+	*b.recordLocked(winner) = replicaRecord{responded: now}
+
+	for _, node := range beaten {
+		// A replica that responds to other reads is only busy.
+		if r := b.recordLocked(node); !r.outrun && now.Sub(r.responded) >= lead {
+			r.outrun = true
+			b.outran.Broadcast()
+		}
+	}
+}
+
+// awaitHedge waits until a read may hedge, and reports true. It reports false if an attempt of the read ends first,
+// whose outcome it returns, or if ctx ends.
+func (h *Handle) awaitHedge(ctx context.Context, waitsFor storage.NodeID, lead time.Duration, outcomes <-chan outcome) (o outcome, ok bool) {
+	for o.node == 0 && ctx.Err() == nil {
+		outran := h.hedges.outran.Wait()
+		wait := h.hedges.take(waitsFor, lead, clock.System().Now())
+		if wait == 0 {
+			return outcome{}, true
+		}
+
+		timer := h.service.env.Clock.NewTimer(wait)
+		select {
+		case <-timer.C():
+		case <-outran:
+		case <-ctx.Done():
+		case o = <-outcomes:
+		}
+		timer.Stop()
+	}
+	return o, false
+}
