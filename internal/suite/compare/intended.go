@@ -21,6 +21,18 @@ var intended = []change{
 		figures:  "shutdown/during/.*|lease/during/success",
 		reason:   "Shutdown gives producers five seconds to deliver, in which the node keeps its leases, and reports the records that are left.",
 	},
+	{
+		releases: []string{"0d699624", "cb53a8ee"},
+		scenario: "shutdown of",
+		figures:  "(produce|reader|queue)/during/p95-ms",
+		reason:   "A node that stops completes slow writes instead of failing them, and returns its running jobs, which wait for another worker.",
+	},
+	{
+		releases: []string{"cb53a8ee"},
+		scenario: "load 90%",
+		figures:  ".*/during/median-ms",
+		reason:   "Shedding starts only after a collapse, so an event can make the queues of a nearly saturated disk longer.",
+	},
 }
 
 // splitIntended separates the regressions from the figures that a listed change explains.
