@@ -117,7 +117,7 @@ var removers = map[string]string{
 // isList reports whether it is a list in memory that something is removed from.
 func isList(x ast.Expr) bool {
 	sel, ok := x.(*ast.SelectorExpr)
-	return ok && slices.Contains([]string{"all", "used", "waiting", "flights"}, sel.Sel.Name)
+	return ok && slices.Contains([]string{"all", "used", "waiting", "flights", "waiters", "turns"}, sel.Sel.Name)
 }
 
 // Files are removed only in the listed source files. Quarantined and topic directories are
