@@ -31,16 +31,18 @@ const (
 	shortestCollapse = 2250 * time.Millisecond
 
 	// An admitted call should take between minShare and maxShare of its time. Within those bounds it may take spread
-	// times as long as the fastest call, because a disk with group commit needs that long to get near its capacity.
+	// times as long as the fastest call, because a disk with group commit needs that long at 90% of its capacity.
 	minShare = 0.35
 	maxShare = 0.9
-	spread   = 8
+	spread   = 10
 
 	// drainFactor divides the calls in progress, so that the queues drain. A limit that is too low is corrected sooner
 	// than one that is too high, because its calls are fast.
 	drainFactor = 48
 	// probeInterval is how often the queues are drained again, to measure the latency without them.
 	probeInterval = 8 * time.Second
+	// probeRounds is how many round trips a probe measures. The first can wait behind a write that passes no limiter.
+	probeRounds = 2
 
 	// smallSender is the limit, per second of its callers' patience, below which a sender raises it more slowly.
 	smallSender = 16
@@ -87,18 +89,17 @@ type collapse struct {
 type rule struct {
 	collapse
 
-	limit     float64 // 0 while there is none
-	slowStart bool    // no call has met a queue since the queues were drained
-	probing   bool    // the queues are draining, and only a fraction of the limit is used
-	active    int     // calls in progress
-	limited   int     // those of them that count against the limit
+	limit   float64 // 0 while there is none
+	probing int     // the round trips that a probe has yet to measure; only a fraction of the limit is used until then
+	active  int     // calls in progress
+	limited int     // those of them that count against the limit
 
 	fastest time.Duration    // of the successful calls since the queues were drained; 0 if there is none
 	latest  time.Duration    // of the last successful call
 	recent  [2]time.Duration // of the last two calls, whether successful or late
 
 	started       time.Time // when the limit began
-	drained       time.Time // when the limit or its last probe began
+	drained       time.Time // when the limit or the last round of a probe began
 	needed        time.Time // when a call last had to wait
 	ended         time.Time // when a call last succeeded or was late
 	newestLimited time.Time // the latest admission of a call that counts against the limit
@@ -113,7 +114,7 @@ func (r *rule) applies(timeout time.Duration) bool {
 
 // places returns how many limited calls may be in progress now.
 func (r *rule) places() int {
-	if r.probing {
+	if r.probing > 0 {
 		return max(int(r.limit/drainFactor), 1)
 	}
 	return int(r.limit)
@@ -136,7 +137,7 @@ func (r *rule) holdBack(now time.Time) {
 	due := now.Truncate(probeInterval).Sub(r.drained) > r.typical
 	// A probe can only harm while the target is as high as it gets.
 	if due && spread*r.fastest < r.typical {
-		r.probing = true
+		r.probing = probeRounds
 		r.drained = now
 	}
 }
@@ -213,10 +214,12 @@ func (r *rule) succeeded(c call, now time.Time) {
 	}
 
 	took := max(r.latest-c.ownTime, 1)
-	if r.endsProbe(c) {
-		r.probing = false
-		r.slowStart = true
-		r.fastest = 0
+	if r.endsRound(c) {
+		if r.probing == probeRounds {
+			r.fastest = 0
+		}
+		r.probing--
+		r.drained = now
 	}
 	if r.fastest == 0 || took < r.fastest {
 		r.fastest = took
@@ -231,9 +234,9 @@ func (r *rule) succeeded(c call, now time.Time) {
 	}
 }
 
-// endsProbe reports whether a call has met the drained queues.
-func (r *rule) endsProbe(c call) bool {
-	if !r.probing || c.load == 0 {
+// endsRound reports whether a call has met the drained queues in the current round of a probe.
+func (r *rule) endsRound(c call) bool {
+	if r.probing == 0 || c.load == 0 {
 		return false
 	}
 
@@ -252,10 +255,10 @@ func (r *rule) late(c call, now time.Time, waited time.Duration) {
 	r.noteLatency(now, waited)
 
 	if r.limit == 0 && (r.excess == 0 || now.Sub(r.lastLate) > max(waited, onset)) {
-		r.collapse = collapse{
-			began:   now,
-			typical: waited,
-		}
+		r.collapse = collapse{typical: waited}
+	}
+	if r.excess == 0 {
+		r.began = now
 	}
 	r.lastLate = now
 	r.excess++
@@ -280,7 +283,9 @@ func (r *rule) late(c call, now time.Time, waited time.Duration) {
 
 	// However long a stall lasts, a few successes show that it is over.
 	r.excess = min(r.excess, 2*fewestLate)
-	if c.load > 0 {
+
+	// One slow sync fails many calls at once, which says as little about a limit as about the need for one.
+	if c.load > 0 && now.Sub(r.began) >= onset {
 		r.adjust(c, waited, min(r.target(c), waited/2))
 	}
 }
@@ -288,8 +293,7 @@ func (r *rule) late(c call, now time.Time, waited time.Duration) {
 // start sets the first limit.
 func (r *rule) start(now time.Time) {
 	r.limit = max(float64(r.active)/drainFactor, 1)
-	r.slowStart = true
-	r.probing = false
+	r.probing = 0
 	r.excess = min(r.excess, 2*fewestLate)
 	r.fastest = 0
 	r.started = now
@@ -302,6 +306,7 @@ func (r *rule) start(now time.Time) {
 func (r *rule) stuck(c call) {
 	if c.load > 0 && r.limit > 0 {
 		r.limit++
+		r.probing = 0 // a probe would leave the new room unused, and only a success ends it
 	}
 }
 
@@ -344,11 +349,10 @@ func (r *rule) adjust(c call, took, target time.Duration) {
 		estimate = max(estimate, r.limit)
 	}
 
-	// With a tight deadline, the estimate is hardly above the load. Slow start doubles the limit in each round trip.
-	switch queued := took > min(target, r.fastest+(target-r.fastest)/3); {
-	case queued:
-		r.slowStart = estimate < 3
-	case r.slowStart && float64(2*c.load) > r.limit:
+	// With a tight deadline, the estimate is hardly above the load. While calls meet no queue, the limit therefore
+	// doubles in each round trip, as in TCP's slow start.
+	queued := took > min(target, r.fastest+(target-r.fastest)/3)
+	if !queued && float64(2*c.load) > r.limit {
 		estimate = max(estimate, r.limit+1)
 	}
 	r.limit = estimate
@@ -364,6 +368,6 @@ func (r *rule) relax(now time.Time) {
 	case r.timeout.value() == noTimeout && now.Sub(r.newestLimited) >= max(onset, 2*r.latest):
 		// The calls that fill the limit have no deadline, so they may never end.
 		r.limit = max(r.limit, float64(r.limited+1))
-		r.probing = false
+		r.probing = 0
 	}
 }

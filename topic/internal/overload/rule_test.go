@@ -78,6 +78,61 @@ func TestALimitDoesNoHarmWithCapacityToSpare(t *testing.T) {
 	}
 }
 
+func TestALimitDoesNoHarmInHardScenes(t *testing.T) {
+	for name, seed := range map[string]uint64{
+		"single slow syncs fail many calls":       20_176,
+		"a slow sync interrupts the recovery":     20_904,
+		"the load is nine tenths of the capacity": 20_248,
+	} {
+		assert.LessOrEqual(t, drawSpare(seed).harm(), allowedHarm, name)
+	}
+}
+
+// inProbe returns a rule for callers with a timeout, which has just begun a probe.
+func inProbe(t *testing.T, timeout time.Duration) (*rule, time.Time) {
+	r := new(rule)
+	now := time.Unix(1e9, 0)
+	for r.limit == 0 {
+		c := r.begin(now.Add(-timeout), timeout)
+		r.end(c)
+		r.late(c, now, timeout)
+		now = now.Add(onset)
+	}
+	r.limit = 40
+
+	now = now.Add(2 * probeInterval)
+	r.holdBack(now)
+	require.Equal(t, 1, r.places())
+	return r, now
+}
+
+func TestOneSlowCallInAProbeDoesNotRaiseTheTarget(t *testing.T) {
+	const timeout = 2 * time.Second
+	r, now := inProbe(t, timeout)
+
+	// The first call waits behind a large write. Once the limit is in use again, every call meets a queue.
+	for took := timeout / 4; r.places() == 1; took = time.Millisecond {
+		c := r.begin(now, timeout)
+		now = now.Add(took)
+		r.end(c)
+		r.succeeded(c, now)
+	}
+	require.Less(t, r.target(call{timeout: timeout}), timeout/2)
+}
+
+func TestACallThatWaitsForAnotherDoesNotKeepAProbeGoing(t *testing.T) {
+	const timeout = 2 * time.Second
+	r, now := inProbe(t, timeout)
+
+	outer := r.begin(now, timeout)
+	require.False(t, r.admits(timeout))
+	r.end(outer)
+	r.stuck(outer)
+
+	r.begin(now.Add(timeout), timeout)
+	require.True(t, r.admits(timeout))
+}
+
 // A few scenes have syncs that often take seconds, so that their calls never get the time to recover.
 func TestALimitRarelyDoesHarmInManyScenes(t *testing.T) {
 	longtest.Skip(t)
