@@ -344,8 +344,8 @@ func (r *rule) adjust(c call, took, target time.Duration) {
 	}
 	estimate := max(s.adjust(r.limit, aim, 1), 1)
 
-	// A call that meets its target does not show that the limit is too high, even if it began under a light load.
-	if took <= target {
+	// With a tight deadline, even a call under a light load is near its target. That does not show too high a limit.
+	if took <= target && target <= spread*r.fastest {
 		estimate = max(estimate, r.limit)
 	}
 
