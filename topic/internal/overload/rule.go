@@ -89,10 +89,11 @@ type collapse struct {
 type rule struct {
 	collapse
 
-	limit   float64 // 0 while there is none
-	probing int     // the round trips that a probe has yet to measure; only a fraction of the limit is used until then
-	active  int     // calls in progress
-	limited int     // those of them that count against the limit
+	limit     float64 // 0 while there is none
+	slowStart bool    // no call has met a queue since the queues were drained
+	probing   int     // the round trips that a probe has yet to measure; only a fraction of the limit is used until then
+	active    int     // calls in progress
+	limited   int     // those of them that count against the limit
 
 	fastest time.Duration    // of the successful calls since the queues were drained; 0 if there is none
 	latest  time.Duration    // of the last successful call
@@ -219,6 +220,7 @@ func (r *rule) succeeded(c call, now time.Time) {
 			r.fastest = 0
 		}
 		r.probing--
+		r.slowStart = true
 		r.drained = now
 	}
 	if r.fastest == 0 || took < r.fastest {
@@ -293,6 +295,7 @@ func (r *rule) late(c call, now time.Time, waited time.Duration) {
 // start sets the first limit.
 func (r *rule) start(now time.Time) {
 	r.limit = max(float64(r.active)/drainFactor, 1)
+	r.slowStart = true
 	r.probing = 0
 	r.excess = min(r.excess, 2*fewestLate)
 	r.fastest = 0
@@ -338,8 +341,9 @@ func (r *rule) adjust(c call, took, target time.Duration) {
 
 	// A small sender is probably one of many, and its latency does not yet show that the others are raising their
 	// limits too. It goes only part of the way, or together they would overshoot the deadline.
+	small := r.limit < smallSender*r.typical.Seconds()
 	aim := target
-	if took < target && r.limit < smallSender*r.typical.Seconds() {
+	if took < target && small {
 		aim = time.Duration(math.Sqrt(float64(took) * float64(target)))
 	}
 	estimate := max(s.adjust(r.limit, aim, 1), 1)
@@ -350,9 +354,11 @@ func (r *rule) adjust(c call, took, target time.Duration) {
 	}
 
 	// With a tight deadline, the estimate is hardly above the load. While calls meet no queue, the limit therefore
-	// doubles in each round trip, as in TCP's slow start.
-	queued := took > min(target, r.fastest+(target-r.fastest)/3)
-	if !queued && float64(2*c.load) > r.limit {
+	// doubles in each round trip, as in TCP's slow start. A small sender does that only until it first meets a queue.
+	switch queued := took > min(target, r.fastest+(target-r.fastest)/3); {
+	case queued:
+		r.slowStart = estimate < 3
+	case (r.slowStart || !small) && float64(2*c.load) > r.limit:
 		estimate = max(estimate, r.limit+1)
 	}
 	r.limit = estimate
