@@ -45,7 +45,7 @@ func (e *NotLeaderError) Error() string {
 	if e.Leader == 0 {
 		return fmt.Sprintf("raftlog: %v has no known leader", e.Group)
 	}
-	return fmt.Sprintf("raftlog: the leader of %v is %v on node %d", e.Group, e.Leader, e.Node)
+	return fmt.Sprintf("raftlog: the leader of %v is %v on %v", e.Group, e.Leader, e.Node)
 }
 
 // Unwrap returns ErrRetry.

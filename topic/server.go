@@ -121,7 +121,7 @@ func (m *Manager) HandleCall(ctx context.Context, from raftlog.NodeID, method st
 	}
 	a, flags, body, err := wire.DecodeAddress(req)
 	if err != nil {
-		return nil, fmt.Errorf("call of %s: %w", m.nameOf(from), err)
+		return nil, fmt.Errorf("call of node %d: %w", from, err)
 	}
 	if method == wire.MethodTime {
 		return m.time.Serve(body)
