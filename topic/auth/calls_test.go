@@ -12,6 +12,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -139,6 +140,19 @@ func topicCalls(ctx context.Context, n *stele.Node) []call {
 			return then(n.NewTopicReader(ctx, stele.TopicReaderConfig{Topics: []string{"in"}}))(func(r *stele.TopicReader) error {
 				defer r.Close()
 				return first(r.Records(ctx))
+			})
+		}},
+		{"TopicReader.WaitCaughtUp", "view topic:in, describe topic:in", func() error {
+			return then(n.NewTopicReader(ctx, stele.TopicReaderConfig{Topics: []string{"in"}}))(func(r *stele.TopicReader) error {
+				var loop sync.WaitGroup
+				defer loop.Wait()
+				defer r.Close()
+
+				loop.Go(func() {
+					for range r.Records(ctx) { // WaitCaughtUp returns its error
+					}
+				})
+				return r.WaitCaughtUp(ctx)
 			})
 		}},
 		{"DeleteRecords", "delete topic:in", func() error { return n.DeleteRecords(ctx, in, 1) }},
