@@ -117,7 +117,7 @@ func TestNoticesOfMembers(t *testing.T) {
 		healthy := c.Node(1).Status().Node
 		mistyped := c.Add()
 		c.Start(mistyped)
-		told(stele.NoticeRefused, stele.MembershipNotice{Name: "node-2", Reason: fmt.Sprintf("the name belongs to %v, which is alive", healthy)})
+		told(stele.NoticeRefused, stele.MembershipNotice{Name: "node-2", Reason: fmt.Sprintf("the name belongs to node %d, which is alive", healthy)})
 		c.Close(mistyped)
 
 		wiped := (c.MetadataLeader() + 1) % 3
