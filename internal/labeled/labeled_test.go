@@ -53,7 +53,7 @@ func TestCountersEndWithTheirSubjectAndFreeTheirPlace(t *testing.T) {
 
 		time.Sleep(Linger - 1)
 		require.Contains(t, counters.All(), key(1))
-		time.Sleep(1)
+		time.Sleep(time.Nanosecond)
 		require.Len(t, counters.All(), Max-3, "only those in use stay, however idle")
 	})
 }
