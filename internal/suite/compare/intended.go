@@ -29,6 +29,12 @@ var intended = []change{
 	},
 	{
 		releases: []string{"cb53a8ee"},
+		scenario: " queue .*shutdown of",
+		figures:  "shutdown/during/.*-ms",
+		reason:   "Close first returns the jobs of running handlers.",
+	},
+	{
+		releases: []string{"cb53a8ee"},
 		scenario: "load 90%",
 		figures:  ".*/during/median-ms",
 		reason:   "Shedding starts only after a collapse, so an event can make the queues of a nearly saturated disk longer.",
