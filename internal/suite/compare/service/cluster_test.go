@@ -213,6 +213,7 @@ func (c *cluster) noteProblems() {
 	c.running.Go(func() {
 		problems, _ := operator.Problems(c.ctx) // it fails only at the end of the test
 		for _, problem := range problems {
+			c.t.Logf("%s: %s: %s", p, problem.Title, problem.Detail)
 			c.ledger.set(figure{problem.Code, p, "listed"}, 1)
 		}
 	})
