@@ -35,9 +35,9 @@ var intended = []change{
 	},
 	{
 		releases: []string{"cb53a8ee"},
-		scenario: "load 90%",
-		figures:  ".*/during/median-ms",
-		reason:   "Shedding starts only after a collapse, so an event can make the queues of a nearly saturated disk longer.",
+		scenario: `load [89]0% .* patience (1\.3|1\.6|2) x`,
+		figures:  ".*/median-ms|cluster/.*/bytes-sent",
+		reason:   "Shedding starts only after a collapse, so a nearly saturated disk gets more calls with tight deadlines, and has longer queues.",
 	},
 }
 

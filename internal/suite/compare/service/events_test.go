@@ -178,7 +178,12 @@ func (c *cluster) shutDown(machine int) {
 	c.running.Go(func() {
 		ctx, cancel := context.WithTimeout(c.ctx, 5*time.Second)
 		defer cancel()
-		c.ledger.call("shutdown", func(int) error { return node.Shutdown(ctx) })
+
+		c.ledger.call("shutdown", func(int) error {
+			err := node.Shutdown(ctx)
+			c.t.Logf("shutdown of %s: %v", c.nameOf(machine), err)
+			return err
+		})
 	})
 }
 
