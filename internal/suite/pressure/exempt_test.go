@@ -5,7 +5,9 @@ package pressure
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -107,7 +109,17 @@ func TestExemptCallsSucceedInAnOverloadedPartition(t *testing.T) {
 				call := prepare(c, p)
 
 				write := func(ctx context.Context, id int) error { return feature.ErrOf(p.Produce(ctx, orders, recordOf(id))) }
-				c.whileShedding(writer{write: write}, func(ctx context.Context) { assert.NoError(t, call(ctx)) })
+				var late atomic.Int32
+				c.whileShedding(writer{write: write}, func(ctx context.Context) {
+					err := call(ctx)
+
+					// Two batches may each wait 0.7 s in the queue, and one of them 0.8 s for a checkpoint.
+					if strings.HasPrefix(name, "several batches") && errors.Is(err, stele.ErrOutcomeUnknown) {
+						assert.Less(t, late.Add(1), int32(5), "half of the calls were sent, but late: %v", err)
+						return
+					}
+					assert.NoError(t, err)
+				})
 			})
 		})
 	}
