@@ -9,12 +9,25 @@ groups:
         for: 5m
         annotations:
           summary: "Cluster {{ $labels.cluster }} has the problem {{ $labels.code }}. `stele health` says what to do."
+      # Nodes report their own problems, so this rule covers the case that none is left to do so.
+      - alert: SteleClusterDown
+        expr: |
+          max by (cluster) (max_over_time(stele_ready[25h])) == 1
+          unless max by (cluster) (max_over_time(stele_ready[2m])) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Cluster {{ $labels.cluster }} has no node that is ready and exports metrics. If you removed the cluster, silence this alert for 25 hours."
+      # The other members stop exporting a link to a node once it has left the cluster.
       - alert: SteleNodeMissing
-        expr: max by (cluster, node) (present_over_time(stele_ready[1h])) unless on (cluster, node) stele_ready
+        expr: |
+          max by (cluster, node) (present_over_time(stele_ready[25h]))
+          and on (cluster, node) label_replace(max by (cluster, peer) (stele_link_up), "node", "$1", "peer", "(.+)")
+          unless on (cluster, node) stele_ready
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Node {{ $labels.node }} stopped exporting metrics within the last hour."
+          summary: "Node {{ $labels.node }} is still a member, but has stopped exporting metrics."
       - alert: SteleMetadataCorrupt
         expr: increase(stele_confirmations_total{result="dissent"}[1h]) > 0
         labels: {severity: critical}

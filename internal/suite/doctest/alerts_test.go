@@ -36,7 +36,10 @@ func TestAlertsUseExportedMetrics(t *testing.T) {
 
 func TestAlertsWithPromtool(t *testing.T) {
 	promtool := longtest.Program(t, "promtool")
-	for _, args := range [][]string{{"check", "rules", "../../../docs/alerts.yml"}, {"test", "rules", "testdata/alerts_test.yml"}} {
+	for _, args := range [][]string{
+		{"check", "rules", "../../../docs/alerts.yml"},
+		{"test", "rules", "testdata/alerts_test.yml", "testdata/outage_test.yml"},
+	} {
 		out, err := exec.CommandContext(t.Context(), promtool, args...).CombinedOutput()
 		require.NoError(t, err, "%s", out)
 	}

@@ -7,6 +7,7 @@ tests:
       - {series: 'stele_problems{cluster="bad",code="node_down",severity="warning"}', values: 1x70}
       - {series: 'stele_problems{cluster="good",code="node_down",severity="warning"}', values: 0x69 1}
       - {series: 'stele_ready{cluster="bad",node="b"}', values: 1x50 stale}
+      - {series: 'stele_link_up{cluster="bad",node="a",peer="b"}', values: 0x70}
       - {series: 'stele_ready{cluster="good",node="b"}', values: 1x70}
       - {series: 'stele_confirmations_total{cluster="bad",result="dissent"}', values: 0+1x70}
       - {series: 'stele_confirmations_total{cluster="good",result="confirmed"}', values: 0+1x70}
@@ -54,6 +55,7 @@ tests:
         eval_time: 70m
         exp_samples:
           - {labels: '{alertname="SteleProblem",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleClusterDown",cluster="bad"}', value: 1}
           - {labels: '{alertname="SteleNodeMissing",cluster="bad"}', value: 1}
           - {labels: '{alertname="SteleMetadataCorrupt",cluster="bad"}', value: 1}
           - {labels: '{alertname="SteleStrayVoter",cluster="bad"}', value: 1}
