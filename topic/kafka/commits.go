@@ -11,7 +11,6 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/deliver/fetch"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/groupstate"
 )
@@ -75,8 +74,7 @@ func (c *call) offsetCommit(req *kmsg.OffsetCommitRequest) {
 
 func (c *call) commitAll(ctx context.Context, b *commitBatch, commits []commit) {
 	denied := c.checkGroup(ctx, Read, b.group)
-	var offsets offsetSet
-	var accepted []*int16
+	var valid []validOffset
 	for _, one := range commits {
 		for _, in := range one.req.Topics {
 			partitions := make([]kmsg.OffsetCommitResponseTopicPartition, len(in.Partitions))
@@ -93,24 +91,53 @@ func (c *call) commitAll(ctx context.Context, b *commitBatch, commits []commit) 
 				out := &partitions[i]
 				err := failed
 				if err == nil {
-					slot, err = c.slot(ctx, t, p)
+					slot, err = slotOf(t, p)
 				}
 				out.Partition = p.Partition
 				out.ErrorCode = groupCodeOf(err)
 				if err == nil {
-					offsets.put(t.Incarnation, slot)
-					accepted = append(accepted, &out.ErrorCode)
+					valid = append(valid, validOffset{t.Incarnation, slot, &out.ErrorCode})
 				}
 			}
 		}
 	}
+	c.store(ctx, b, valid)
+}
 
-	if len(accepted) == 0 {
+// A validOffset is an offset of a commit that has passed the checks.
+type validOffset struct {
+	topic storage.Incarnation
+	slot  groupstate.Slot // without its epoch
+	code  *int16          // in the response
+}
+
+// store stores the offsets whose partitions have a known epoch, and sets the codes of all.
+func (c *call) store(ctx context.Context, b *commitBatch, valid []validOffset) {
+	var partitions []ext.Partition
+	for _, v := range valid {
+		partitions = append(partitions, ext.Partition{Incarnation: v.topic, Index: v.slot.Index})
+	}
+
+	var offsets offsetSet
+	for i, current := range c.epochsOf(ctx, partitions) {
+		v := valid[i]
+		if !v.slot.Position.IsOldest() {
+			v.slot.Position.Epoch = current.epoch
+			*v.code = groupCodeOf(current.err)
+		}
+		if *v.code == 0 {
+			offsets.put(v.topic, v.slot)
+		}
+	}
+	if len(offsets.topics) == 0 {
 		return
 	}
-	code := c.coordinator.commit(ctx, b.group, b.who, offsets.topics)
-	for _, out := range accepted {
-		*out = code
+
+	// Clients act on the first error, so a member that is fenced must see that for every partition.
+	if code := c.coordinator.commit(ctx, b.group, b.who, offsets.topics); code != 0 {
+		for _, v := range valid {
+			*v.code = code
+		}
 	}
 }
 
@@ -225,15 +252,14 @@ func commitCodeOf(err error) int16 {
 	switch {
 	case errors.Is(err, groupstate.ErrActive):
 		return errUnknownMemberID
-	case errors.Is(err, groupstate.ErrLimit):
+	case errors.Is(err, groupstate.ErrLimit), is[*topic.TooLargeError](err):
 		return errInvalidCommitOffsetSize
 	}
 	return groupCodeOf(err)
 }
 
-// slot converts an offset to a position, which also names the forced recoveries that
-// the partition has been through.
-func (c *call) slot(ctx context.Context, t *metastore.Topic, in kmsg.OffsetCommitRequestTopicPartition) (groupstate.Slot, error) {
+// slotOf checks an offset, and converts it to a slot in the first recovery epoch.
+func slotOf(t *metastore.Topic, in kmsg.OffsetCommitRequestTopicPartition) (groupstate.Slot, error) {
 	p, err := partitionOf(t, in.Partition)
 	slot := groupstate.Slot{Index: p.Index, Position: ext.Oldest(), Metadata: *cmp.Or(in.Metadata, new(""))}
 	switch {
@@ -243,7 +269,6 @@ func (c *call) slot(ctx context.Context, t *metastore.Topic, in kmsg.OffsetCommi
 	case in.Offset > maxOffset:
 		err = refuse(errOffsetOutOfRange, "offset %d is too large", in.Offset)
 	case in.Offset >= 0:
-		slot.Position, err = fetch.Resume(ctx, c.host, p, ext.Position{})
 		slot.Position.Offset = storage.Offset(in.Offset)
 	}
 	return slot, err
@@ -268,12 +293,19 @@ func (c *call) offsetFetch(ctx context.Context, req *kmsg.OffsetFetchRequest, re
 		req.Topics = c.committedPartitions(ctx, g)
 	}
 
+	var stored []storedOffset
 	seen := map[topic.TopicPartition]bool{} // each answer may have 4 KiB of metadata
 	for _, in := range req.Topics {
 		var t *metastore.Topic
 		failed := err
 		if failed == nil {
 			t, failed = c.topic(ctx, Describe, in.Topic)
+		}
+
+		// As in Kafka, a topic that does not exist merely has no offsets.
+		code := groupCodeOf(failed)
+		if err == nil && (code == errUnknownTopicOrPartition || code == errInvalidTopic) {
+			code = 0
 		}
 
 		out := kmsg.OffsetFetchResponseTopic{Topic: in.Topic}
@@ -285,12 +317,16 @@ func (c *call) offsetFetch(ctx context.Context, req *kmsg.OffsetFetchRequest, re
 			seen[key] = true
 
 			at := groupstate.Slot{Position: ext.Oldest()}
-			failed := failed
 			if failed == nil {
-				at, failed = c.committed(ctx, g, t, index)
+				at = committed(g, t, index)
 			}
-			if failed == errNoPartition || failed == errOffsetsTopic { // as in Kafka, it merely has no offset
-				failed = nil
+			if !at.Position.IsOldest() {
+				stored = append(stored, storedOffset{
+					partition:   ext.Partition{Incarnation: t.Incarnation, Index: uint32(index)},
+					position:    at.Position,
+					topicAt:     len(resp.Topics),
+					partitionAt: len(out.Partitions),
+				})
 			}
 
 			out.Partitions = append(out.Partitions, kmsg.OffsetFetchResponseTopicPartition{
@@ -298,23 +334,55 @@ func (c *call) offsetFetch(ctx context.Context, req *kmsg.OffsetFetchRequest, re
 				Offset:      int64(at.Position.Offset),
 				LeaderEpoch: -1,
 				Metadata:    &at.Metadata,
-				ErrorCode:   groupCodeOf(failed),
+				ErrorCode:   code,
 			})
 		}
 		resp.Topics = append(resp.Topics, out)
 	}
+	c.resumeOffsets(ctx, resp, stored)
+}
+
+// A storedOffset is a group's position in a partition, and its place in an OffsetFetch response.
+type storedOffset struct {
+	partition            ext.Partition
+	position             ext.Position
+	topicAt, partitionAt int
+}
+
+// resumeOffsets corrects the offsets in a response for forced recoveries. It withholds those that
+// it cannot check, because a consumer that starts there could skip records.
+func (c *call) resumeOffsets(ctx context.Context, resp *kmsg.OffsetFetchResponse, stored []storedOffset) {
+	var partitions []ext.Partition
+	var positions []ext.Position
+	for _, s := range stored {
+		partitions = append(partitions, s.partition)
+		positions = append(positions, s.position)
+	}
+
+	for i, err := range c.resume(ctx, partitions, positions) {
+		out := &resp.Topics[stored[i].topicAt].Partitions[stored[i].partitionAt]
+		switch {
+		case err == nil:
+			out.Offset = int64(positions[i].Offset)
+		case resp.Version >= 7: // the only code of a partition that Java's consumer and franz-go retry
+			out.Offset = -1
+			out.ErrorCode = errUnstableOffsetCommit
+		default: // older clients retry the codes of the group
+			out.Offset = -1
+			out.ErrorCode = groupCodeOf(err)
+			resp.ErrorCode = out.ErrorCode
+		}
+	}
 }
 
 // committed returns a group's slot. Its offset is -1 if none is stored.
-func (c *call) committed(ctx context.Context, g *groupstate.Group, t *metastore.Topic, index int32) (groupstate.Slot, error) {
-	p, err := partitionOf(t, index)
+func committed(g *groupstate.Group, t *metastore.Topic, index int32) groupstate.Slot {
+	_, err := partitionOf(t, index)
 	stored := g.Topic(t.Incarnation)
 	if err != nil || stored == nil || int(index) >= len(stored.Slots) {
-		return groupstate.Slot{Position: ext.Oldest()}, err
+		return groupstate.Slot{Position: ext.Oldest()}
 	}
-	slot := stored.Slots[index]
-	slot.Position, err = fetch.Resume(ctx, c.host, p, slot.Position)
-	return slot, err
+	return stored.Slots[index]
 }
 
 // committedPartitions lists the partitions that have an offset and that the client may see.
@@ -365,6 +433,9 @@ func (c *call) deleteOffsets(ctx context.Context, req *kmsg.OffsetDeleteRequest)
 	var offsets offsetSet
 	for _, in := range req.Topics {
 		t, failed := c.topic(ctx, Read, in.Topic)
+		if groupCodeOf(failed) == errCoordinatorNotAvailable { // clients retry it only as the code of the group
+			return nil, failed
+		}
 		if failed == nil && subscribed(t) {
 			failed = errSubscribed
 		}

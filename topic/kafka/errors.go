@@ -66,6 +66,7 @@ const (
 	errFencedInstanceID            int16 = 82
 	errGroupSubscribedToTopic      int16 = 86
 	errInvalidRecord               int16 = 87
+	errUnstableOffsetCommit        int16 = 88
 	errResourceNotFound            int16 = 91
 	errUnknownTopicID              int16 = 100
 	errMismatchedEndpointType      int16 = 114
@@ -136,6 +137,16 @@ func codeOf(err error, retry int16) int16 {
 		return errStorage
 	}
 	return retry
+}
+
+// fetchCodeOf is codeOf for a partition of a fetch. Java's consumer throws an exception for a
+// code that it does not expect there, such as a timeout, although another read may succeed.
+func fetchCodeOf(err error) int16 {
+	switch code := codeOf(err, errNotLeader); {
+	case code == 0, code == errNotLeader, code == errOffsetOutOfRange, code == errUnknownTopicOrPartition, is[*refusal](err):
+		return code
+	}
+	return errStorage
 }
 
 // groupCodeOf is codeOf for requests to a group's coordinator.

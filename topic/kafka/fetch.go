@@ -104,7 +104,7 @@ func (c *call) fetch(ctx context.Context, req *kmsg.FetchRequest, resp *kmsg.Fet
 		buf = c.buffers.Get()
 		if err != nil {
 			for _, p := range parts {
-				p.out.ErrorCode = codeOf(err, errNotLeader)
+				p.out.ErrorCode = fetchCodeOf(err)
 			}
 			return
 		}
@@ -150,7 +150,7 @@ func (c *call) planFetch(ctx context.Context, req *kmsg.FetchRequest, resp *kmsg
 				continue
 			}
 
-			out.ErrorCode = codeOf(err, errNotLeader)
+			out.ErrorCode = fetchCodeOf(err)
 			if err != nil {
 				failed = true
 				continue
@@ -199,7 +199,7 @@ func (c *call) readAll(ctx context.Context, parts []fetching, limit int, records
 		}
 
 		p.bytes = [2]int{start, len(*records)}
-		p.out.ErrorCode = codeOf(err, errNotLeader)
+		p.out.ErrorCode = fetchCodeOf(err)
 		overPartitionLimit := p.counted+len(*records)-start > max(int(p.in.PartitionMaxBytes), 0)
 		urgent = urgent || full || p.behind || err != nil || overPartitionLimit
 	}

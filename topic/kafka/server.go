@@ -106,6 +106,7 @@ type server struct {
 	localReads, remoteReads budget // of partitions; each needs a batch or two of memory
 
 	deletions deletions
+	epochs    epochCache
 	refusals  refusals
 	times     timeIndex
 	frames    framePool
