@@ -38,7 +38,8 @@
 // unless it exceeds the number of replicas. Then acks=all fails with NOT_ENOUGH_REPLICAS, as in Kafka.
 //
 // A topic is not created automatically during a deletion's grace period, or for 2 s after a deletion
-// through this listener. A name that differs from another only in case is invalid. Clients can
+// through this listener. CreateTopics gets POLICY_VIOLATION while a grace period or an unfinished
+// restore holds the name. A name that differs from another only in case is invalid. Clients can
 // describe and delete a topic by its ID, which survives an undelete.
 //
 // Topics whose names start with "_stele." are listed as internal, and can only be read. Those of

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"maps"
-	"strings"
 	"sync"
 	"time"
 
@@ -38,6 +37,7 @@ func (c *call) createTopics(ctx context.Context, req *kmsg.CreateTopicsRequest, 
 		named[in.Topic]++
 	}
 
+	checkName := c.nameChecker()
 	c.each(ctx, len(req.Topics), func(i int) {
 		out := &resp.Topics[i]
 		out.Default()
@@ -46,7 +46,7 @@ func (c *call) createTopics(ctx context.Context, req *kmsg.CreateTopicsRequest, 
 		t := metastore.Topic{}
 		err := errRepeated
 		if named[out.Topic] == 1 {
-			t, err = c.createTopic(ctx, &req.Topics[i], req.ValidateOnly)
+			t, err = c.createTopic(ctx, &req.Topics[i], req.ValidateOnly, checkName)
 		}
 		out.ErrorCode, out.ErrorMessage = adminResult(err)
 		if err != nil {
@@ -66,8 +66,13 @@ func (c *call) createTopics(ctx context.Context, req *kmsg.CreateTopicsRequest, 
 	})
 }
 
-// createTopic returns the new topic, or with validateOnly only its Config.
-func (c *call) createTopic(ctx context.Context, in *kmsg.CreateTopicsRequestTopic, validateOnly bool) (t metastore.Topic, err error) {
+// createTopic returns the new topic, or with validateOnly only its Config. checkName is from nameChecker.
+func (c *call) createTopic(
+	ctx context.Context,
+	in *kmsg.CreateTopicsRequestTopic,
+	validateOnly bool,
+	checkName func(string) error,
+) (t metastore.Topic, err error) {
 	if err := c.checkTopic(ctx, Create, in.Topic); err != nil {
 		return t, err
 	}
@@ -77,8 +82,8 @@ func (c *call) createTopic(ctx context.Context, in *kmsg.CreateTopicsRequestTopi
 	}
 
 	if validateOnly {
-		if _, err := c.env.Meta.Topic(in.Topic); err == nil {
-			return t, refuse(errTopicAlreadyExists, "topic %q exists", in.Topic)
+		if err := checkName(in.Topic); err != nil {
+			return t, err
 		}
 		if t.Config.Replicas == 0 {
 			t.Config.Replicas = uint32(min(members, defaultReplicas))
@@ -88,7 +93,8 @@ func (c *call) createTopic(ctx context.Context, in *kmsg.CreateTopicsRequestTopi
 
 	t, err = c.node.CreateTopic(ctx, in.Topic, t.Config)
 	if errors.Is(err, metastore.ErrTopicExists) || errors.Is(err, metastore.ErrTopicDeleting) || is[*metastore.TopicRetiredError](err) {
-		err = refuse(errTopicAlreadyExists, "%v", err)
+		// The local metadata may not have the holder of the name yet.
+		err = cmp.Or(checkName(in.Topic), refuse(errTopicAlreadyExists, "%v", err))
 	}
 	return t, asConfigError(err)
 }
@@ -113,20 +119,24 @@ func (c *call) createMissing(ctx context.Context, req *kmsg.MetadataRequest) map
 	ctx, cancel := withTimeout(ctx, electionWait)
 	defer cancel()
 	errs := make([]error, len(missing))
+	checkName := c.nameChecker()
 	c.each(ctx, len(missing), func(i int) {
 		_, errs[i] = c.createTopic(ctx, &kmsg.CreateTopicsRequestTopic{
 			Topic:             missing[i],
 			NumPartitions:     -1,
 			ReplicationFactor: -1,
-		}, false)
+		}, false, checkName)
 	})
 
 	failed := map[string]error{}
 	for i, err := range errs {
-		if err != nil && codeOf(err, errLeaderNotAvailable) == errTopicAlreadyExists {
-			err = c.nameTaken(missing[i], err)
-		}
-		if err != nil {
+		// Metadata has no field for a reason, so the log gives it.
+		switch {
+		case err == nil, codeOf(err, errLeaderNotAvailable) == errTopicAlreadyExists:
+		case errors.Is(err, errNameHeld): // the topic may yet appear
+			c.warn("cannot create a topic automatically yet", zap.String("topic", missing[i]), zap.Error(err))
+		default:
+			c.warn("cannot create a topic automatically", zap.String("topic", missing[i]), zap.Error(err))
 			failed[missing[i]] = err
 		}
 	}
@@ -135,22 +145,6 @@ func (c *call) createMissing(ctx context.Context, req *kmsg.MetadataRequest) map
 		c.caughtUp = nil // another client may have been first
 	}
 	return failed
-}
-
-// nameTaken handles a name that was taken when it was to be created automatically. It returns an
-// error unless the topic may yet appear. Clients that wait for it only time out, so it logs why.
-func (c *call) nameTaken(name string, cause error) error {
-	for _, t := range c.env.Meta.Topics() {
-		switch {
-		case !strings.EqualFold(t.Name, name), t.Name == name && t.State == metastore.TopicActive:
-		case t.Name != name && t.State == metastore.TopicActive:
-			c.warn("cannot create a topic automatically", zap.Error(cause))
-			return refuse(errInvalidTopic, "%v", cause)
-		default:
-			c.warn("cannot create a topic automatically yet", zap.Error(cause))
-		}
-	}
-	return nil
 }
 
 // topicConfig translates a creation request. Kafka's -1 selects the default.
