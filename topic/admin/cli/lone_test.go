@@ -29,7 +29,7 @@ type lone struct {
 	dir, url string
 }
 
-func startLone(t *testing.T) *lone {
+func startLone(t *testing.T, configure ...func(*stele.Config)) *lone {
 	t.Helper()
 	listen := func() net.Listener {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -38,10 +38,14 @@ func startLone(t *testing.T) *lone {
 	}
 	peers, web := listen(), listen()
 	l := &lone{dir: filepath.Join(t.TempDir(), "data"), url: "http://" + web.Addr().String()}
-	node, err := stele.Open(t.Context(), stele.Config{
+	cfg := stele.Config{
 		Cluster: "example", Name: "a", Dir: l.dir, Listener: peers, InitialMembers: []stele.Peer{{Name: "a", Addr: peers.Addr().String()}},
 		JournalBytes: 64 << 10, Tick: 10 * time.Millisecond,
-	})
+	}
+	for _, change := range configure {
+		change(&cfg)
+	}
+	node, err := stele.Open(t.Context(), cfg)
 	require.NoError(t, err)
 	l.node = node
 	l.handler, err = admin.New(node, admin.Config{Insecure: true})

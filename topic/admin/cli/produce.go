@@ -10,6 +10,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"strings"
 	"time"
 
 	"golang.org/x/text/encoding/unicode"
@@ -24,7 +25,13 @@ import (
 const produceAbout = `
 Produce appends each line of standard input as a record. An empty line is an empty record. A
 line can have up to 16 MiB, and can contain any byte except a line feed. A leading byte
-order mark is dropped, and UTF-16 input with such a mark is converted to UTF-8.
+order mark is dropped, and UTF-16 input with such a mark is converted to UTF-8. A file
+from Windows ends its lines with a carriage return, which stays in the value unless you pass
+-strip-cr.
+
+If the topic refuses a blank line, as with a node's -require-json, the command skips the line.
+If it refuses any other line, the command stops. The error names that line and the lines
+that were acknowledged.
 
 Lines that a node did not take are sent to the next node. If the connection breaks before
 the response arrives, the lines may or may not have been appended. The command then stops
@@ -46,9 +53,14 @@ type producing struct {
 	partition   int64 // -1: any
 	separator   string
 	atLeastOnce bool
+	stripCR     bool
 	acks        stele.Acks
 	maxBytes    int // of a request with several lines; lowered when a proxy refuses one
+	warn        func(text string)
 
+	done    lineSet // acknowledged or skipped
+	sawCR   bool
+	skipped int64 // blank lines that the topic refuses
 	lines   int64 // read
 	acked   int64
 	bytes   int64 // acknowledged
@@ -63,12 +75,16 @@ type line struct {
 
 func runProduce(ctx context.Context, args []string, io console) error {
 	f := newFlags("produce", produceAbout, io)
-	p := producing{maxBytes: batchBytes}
+	p := producing{
+		maxBytes: batchBytes,
+		warn:     func(text string) { fmt.Fprintf(io.err, "%s produce: %s\n", io.name, text) },
+	}
 	f.StringVar(&p.topic, "topic", "", "`name` of the topic")
 	f.Int64Var(&p.partition, "partition", -1, "`number` of the partition; -1 chooses by key, or any partition for a line without a key")
 	f.StringVar(&p.separator, "key-separator", "",
 		"use the text before the first `separator` in each line as the key (default: no keys)")
 	f.BoolVar(&p.atLeastOnce, "at-least-once", false, "resend lines whose outcome is unknown, which can create duplicates")
+	f.BoolVar(&p.stripCR, "strip-cr", false, "remove a carriage return from the end of each line, as in a file from Windows")
 	acks := f.String("acks", "quorum", "acknowledgement `level`: quorum, leader or none; leader and none can lose records")
 
 	return f.ask(args, func() string {
@@ -87,6 +103,12 @@ func runProduce(ctx context.Context, args []string, io console) error {
 		p.client = c
 		start := time.Now()
 		err := p.run(ctx, io.in)
+		if p.skipped > 0 {
+			p.warn(fmt.Sprintf("skipped blank lines, which the topic refuses: %d", p.skipped))
+		}
+		if err != nil && p.acked > 0 {
+			err = fmt.Errorf("%w; %s", err, p.written())
+		}
 
 		seconds := max(time.Since(start).Seconds(), 1e-9)
 		text := fmt.Sprintf("%d records acknowledged, %.1f MB, in %.2fs: %.0f records/s\n",
@@ -96,6 +118,14 @@ func runProduce(ctx context.Context, args []string, io console) error {
 		}
 		return cmp.Or(err, f.show(map[string]int64{"records": p.acked, "bytes": p.bytes, "repeated": p.repeats}, "%s", text))
 	})
+}
+
+// written says which lines need not be sent again.
+func (p *producing) written() string {
+	if p.skipped > 0 {
+		return "acknowledged or skipped: only " + p.done.String()
+	}
+	return "acknowledged: only " + p.done.String()
 }
 
 // run sends what there is to read until the end.
@@ -156,6 +186,7 @@ func (p *producing) readBatch(r *bufio.Reader) (batch []line, err error) {
 		}
 
 		p.lines++
+		text = p.handleCR(text)
 		if err == nil && len(text) > api.MaxRecord {
 			// The key's separator is no part of the record.
 			if key, value, ok := bytes.Cut(text, []byte(p.separator)); p.separator == "" || !ok || len(key)+len(value) > api.MaxRecord {
@@ -173,6 +204,20 @@ func (p *producing) readBatch(r *bufio.Reader) (batch []line, err error) {
 		}
 	}
 	return batch, nil
+}
+
+// handleCR removes a carriage return from the end of a line if that is wanted, and warns of the first that remains.
+func (p *producing) handleCR(text []byte) []byte {
+	if p.stripCR {
+		text = bytes.TrimSuffix(text, []byte("\r"))
+	}
+
+	if !p.sawCR && bytes.IndexByte(text, '\r') >= 0 {
+		p.sawCR = true
+		p.warn(fmt.Sprintf("line %d has a carriage return, which stays in the record. "+
+			"Only a line feed ends a line, and -strip-cr removes a carriage return at a line's end", p.lines))
+	}
+	return text
 }
 
 // readLine reads up to a line feed, or the end if there is anything before it.
@@ -207,6 +252,7 @@ func (p *producing) sendInParts(ctx context.Context, batch []line) error {
 		before := p.acked + p.repeats
 		switch err := p.sendAll(ctx, batch[:n]); {
 		case err == nil:
+			p.done = lineSet{through: batch[n-1].number}
 			batch = batch[n:]
 		// Sending the lines again in smaller requests is safe only if none of them has been acknowledged or repeated.
 		case client.TooLarge(err) && n > 1 && p.acked+p.repeats == before:
@@ -222,6 +268,7 @@ func (p *producing) sendInParts(ctx context.Context, batch []line) error {
 // client's timeout none was.
 func (p *producing) sendAll(ctx context.Context, batch []line) error {
 	until := time.Now().Add(p.client.Timeout)
+	repeatsBefore := p.repeats
 	for pause := 50 * time.Millisecond; ; pause = backoff.Next(pause, 0, time.Second) {
 		// A node that hangs is to leave time for another one.
 		attempt, cancel := context.WithTimeout(ctx, min(p.client.Timeout/3, time.Until(until)))
@@ -234,6 +281,9 @@ func (p *producing) sendAll(ctx context.Context, batch []line) error {
 			until = time.Now().Add(p.client.Timeout)
 		}
 		if clock.Sleep(ctx, clock.System(), pause, nil) != nil || !time.Now().Before(until) {
+			if p.repeats > repeatsBefore { // an attempt had an unknown outcome
+				return fmt.Errorf("%s may or may not have been appended: %w", describe(rest), why)
+			}
 			return fmt.Errorf("%s not appended: %w", describe(rest), why)
 		}
 		batch = rest
@@ -251,13 +301,28 @@ func (p *producing) send(ctx context.Context, batch []line) (rest []line, why, e
 		}
 	}
 
-	var lost, refused []line
+	blanks := refusedBlanks(batch, results)
+	var lost, refused, invalid []line
+	var whyInvalid error
 	for i, r := range results {
 		switch outcome := client.RemoteOutcome(r.Err); {
 		case r.Err == nil:
 			p.acked++
 			p.bytes += int64(len(batch[i].text))
+			p.done.add(batch[i].number)
 			continue
+		case blanks[string(batch[i].text)]:
+			p.skipped++
+			p.done.add(batch[i].number)
+			continue
+		case isInvalid(r.Err):
+			whyInvalid = cmp.Or(whyInvalid, r.Err)
+			if r.Err.Error() == whyInvalid.Error() {
+				invalid = append(invalid, batch[i])
+			}
+			continue
+		case outcome == stele.OutcomeRefused && len(blanks) > 0: // perhaps only because it shared a batch with one
+			rest = append(rest, batch[i])
 		case outcome == stele.OutcomeRefused:
 			refused = append(refused, batch[i])
 		case outcome == stele.OutcomeUnknown && !p.atLeastOnce:
@@ -277,27 +342,33 @@ func (p *producing) send(ctx context.Context, batch []line) (rest []line, why, e
 	switch {
 	case len(lost) > 0:
 		return nil, nil, fmt.Errorf("%s may or may not have been appended (-at-least-once sends such lines again): %w", describe(lost), why)
+	case len(invalid) > 0:
+		return nil, nil, fmt.Errorf("%s refused: %w", describe(invalid), whyInvalid)
 	case len(refused) > 0:
 		return nil, nil, fmt.Errorf("%s refused: %w", describe(refused), why)
 	}
 
-	if err == nil && len(rest) > 0 { // it answered, and did not take them: perhaps another one does
+	if err == nil && len(rest) > 0 && len(blanks) == 0 { // it answered, and did not take them: perhaps another one does
 		p.client.GoOn()
 	}
 	return rest, why, nil
 }
 
-// describe names lines.
-func describe(lines []line) string {
-	first := lines[0].number
-	last := lines[len(lines)-1].number
-	switch {
-	case first == last:
-		return fmt.Sprintf("line %d", first)
-	case last-first == int64(len(lines)-1):
-		return fmt.Sprintf("lines %d to %d", first, last)
+// isInvalid reports whether a line was refused for its own content. Nodes of older releases do not say so.
+func isInvalid(err error) bool {
+	return err != nil && client.RemoteOutcome(err) == stele.OutcomeRefused && strings.HasPrefix(err.Error(), api.InvalidRecord)
+}
+
+// refusedBlanks returns the texts of the blank lines that are invalid. A node names only the first
+// invalid line of a batch, so the text stands for the equal lines after it.
+func refusedBlanks(batch []line, results []api.Result) map[string]bool {
+	blanks := map[string]bool{}
+	for i, r := range results {
+		if isInvalid(r.Err) && len(bytes.Trim(batch[i].text, " \t\r")) == 0 {
+			blanks[string(batch[i].text)] = true
+		}
 	}
-	return fmt.Sprintf("%d lines from %d to %d", len(lines), first, last)
+	return blanks
 }
 
 // request sends lines to the first node that takes them.

@@ -7,12 +7,14 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"net/http"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 )
 
@@ -85,4 +87,93 @@ func TestTypedInput(t *testing.T) {
 	var members api.ClusterAnswer
 	require.NoError(t, json.Unmarshal([]byte(do("", "members -json")), &members))
 	require.Equal(t, 16+1+16, members.Members[0].Replicas, "with the coordinators of groups")
+}
+
+// startValidating starts a node with -require-json for the topic "j", and returns a function that produces to a topic.
+func startValidating(t *testing.T) (l *lone, produce func(in, args string) (code int, errs string)) {
+	n, err := parseNode(strings.Fields("-name a -require-json j"), testConsole(nil, io.Discard, io.Discard))
+	require.NoError(t, err)
+	l = startLone(t, func(cfg *stele.Config) { cfg.Validate = n.Config.Validate })
+	l.waitVersion(t)
+	mustRun(t, "", "create", "-topic", "j", "-partitions", "1", "-http", l.url)
+
+	return l, func(in, args string) (int, string) {
+		code, _, errs := runHere(t.Context(), strings.NewReader(in), append(strings.Fields("produce "+args), "-http", l.url)...)
+		return code, errs
+	}
+}
+
+func TestProduceNamesTheBadLineAndThoseWritten(t *testing.T) {
+	l, produce := startValidating(t)
+	good := strings.Repeat("1\n", batchLines+302)
+
+	code, errs := produce(good+"{\n1\n", "-topic j")
+	require.Equal(t, 1, code)
+	require.Equal(t, "cluster produce: line 5303 refused: invalid record: the value is not JSON; acknowledged: only lines 1 to 5000\n", errs)
+	require.Equal(t, good[:2*batchLines], mustRun(t, "", "consume", "-topic", "j", "-http", l.url))
+
+	// Lines with keys succeed or fail one by one.
+	_, errs = produce("a=1\na=1\nb={\nc=1\nd={\ne=1\n", "-topic j -key-separator =")
+	require.Contains(t, errs, "lines 3, 5 refused: invalid record: the value is not JSON; acknowledged: only lines 1 to 2, 4, 6\n")
+
+	_, err := l.node.CreateTopic(t.Context(), "small", stele.TopicConfig{Compact: true, MaxRecordBytes: 1024})
+	require.NoError(t, err)
+	_, errs = produce("a=1\nb\nc=1\n", "-topic small -key-separator = -partition 0")
+	require.Equal(t, "cluster produce: line 2 refused: invalid record: a compacted topic requires a key\n", errs)
+	_, errs = produce("a=1\nb="+strings.Repeat("x", 1024)+"\n", "-topic small -key-separator = -partition 0")
+	require.Equal(t, "cluster produce: line 2 refused: invalid record: too large: 1025 bytes, the limit is 1024\n", errs)
+}
+
+func TestProduceSkipsBlankLinesOnlyIfTheyAreRefused(t *testing.T) {
+	l, produce := startValidating(t)
+	consume := func(topic string) string { return mustRun(t, "", "consume", "-topic", topic, "-http", l.url) }
+
+	for _, args := range []string{"-topic j", "-topic j -key-separator ="} {
+		code, errs := produce("1\n\n2\n\n \t\n\n", args)
+		require.Zero(t, code, errs)
+		require.Contains(t, errs, "skipped blank lines, which the topic refuses: 4\n")
+	}
+	require.Equal(t, "1\n2\n1\n2\n", consume("j"))
+
+	code, errs := produce("1\n\n{\n\n", "-topic j")
+	require.Equal(t, 1, code)
+	require.Contains(t, errs, "line 3 refused: invalid record")
+	require.Equal(t, "1\n2\n1\n2\n", consume("j"))
+
+	code, errs = produce("\n", "-topic missing")
+	require.Equal(t, 1, code)
+	require.Contains(t, errs, "no such topic")
+
+	mustRun(t, "", "create", "-topic", "raw", "-partitions", "1", "-http", l.url)
+	code, errs = produce("1\n\n\n", "-topic raw")
+	require.Zero(t, code)
+	require.Empty(t, errs)
+	require.Equal(t, "1\n\n\n", consume("raw"))
+}
+
+func TestProduceKeepsCarriageReturnsUnlessAsked(t *testing.T) {
+	l, produce := startValidating(t)
+
+	code, errs := produce("1\r\n2\r\n", "-topic j")
+	require.Zero(t, code)
+	require.Equal(t, 1, strings.Count(errs, "-strip-cr"), errs)
+
+	for _, in := range []string{"3\r\n", "\xff\xfe4\x00\r\x00\n\x00"} {
+		code, errs = produce(in, "-topic j -strip-cr")
+		require.Zero(t, code)
+		require.Empty(t, errs)
+	}
+
+	_, errs = produce("[5,\r6]\r", "-topic j -strip-cr")
+	require.Contains(t, errs, "Only a line feed ends a line")
+	require.Equal(t, "1\r\n2\r\n3\n4\n[5,\r6]\n", mustRun(t, "", "consume", "-topic", "j", "-http", l.url))
+}
+
+func TestProduceDoesNotDenyAnUnknownOutcome(t *testing.T) {
+	longtest.SkipSlow(t)
+	addr, _ := fake(t, func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "ok 1 0 0\nunknown 1 timed out\nend 2\n") })
+	code, _, errs := runHere(t.Context(), strings.NewReader("a\nb\n"),
+		"produce", "-topic", "t", "-at-least-once", "-timeout", "2s", "-http", addr)
+	require.Equal(t, 1, code)
+	require.Regexp(t, "line 2 may or may not have been appended: .*; acknowledged: only line 1\n", errs)
 }

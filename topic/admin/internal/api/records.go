@@ -34,6 +34,10 @@ type LastLine struct {
 	Code    string `json:"code,omitempty"`
 }
 
+// InvalidRecord begins the sentence of a record that was refused for its own content. The
+// other records of its batch are refused too, but with another sentence.
+const InvalidRecord = "invalid record: "
+
 // Result is what became of one record.
 type Result struct {
 	At  stele.Position

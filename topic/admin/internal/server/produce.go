@@ -122,6 +122,7 @@ func byKey(ctx context.Context, p *stele.Producer, name string, records []stele.
 	for i, record := range records {
 		p.ProduceAsync(ctx, name, record, func(at stele.Position, err error) {
 			results[i] = api.Result{At: at, Err: err}
+			blame(results[i:i+1], records[i:i+1], err)
 			wg.Done()
 		})
 	}
@@ -150,6 +151,8 @@ func inBatches(records []stele.Record, produce func([]stele.Record) ([]stele.Pos
 			}
 		}
 
+		blame(results[len(results)-n:], records[:n], err)
+
 		records = records[n:]
 		if err != nil {
 			for range records {
@@ -160,6 +163,36 @@ func inBatches(records []stele.Record, produce func([]stele.Record) ([]stele.Pos
 	}
 	return results
 }
+
+// blame marks the result of the record for which its batch has failed with err, if there is one.
+// The index in err would mean nothing to a client, which does not know the batches.
+func blame(results []api.Result, batch []stele.Record, err error) {
+	i := -1
+	var reason string
+	if e, ok := errors.AsType[*stele.ValidationError](err); ok {
+		i = e.Record
+		reason = e.Err.Error()
+	} else if e, ok := errors.AsType[*stele.TooLargeError](err); ok {
+		i = e.Record
+		reason = fmt.Sprintf("too large: %d bytes, the limit is %d", e.Size, e.Max)
+	} else if errors.Is(err, stele.ErrKeyRequired) {
+		i = slices.IndexFunc(batch, func(r stele.Record) bool { return r.Key == nil })
+		reason = "a compacted topic requires a key"
+	}
+
+	if i >= 0 && i < len(results) && results[i].Err != nil {
+		results[i].Err = &invalidRecordError{err, reason}
+	}
+}
+
+// An invalidRecordError is the error of a batch, as it is reported for the record that caused it.
+type invalidRecordError struct {
+	cause  error
+	reason string
+}
+
+func (e *invalidRecordError) Error() string { return api.InvalidRecord + e.reason }
+func (e *invalidRecordError) Unwrap() error { return e.cause }
 
 // explain adds, to what ended because there was no more time, what this node
 // knows of the topic's partitions that may be why.
