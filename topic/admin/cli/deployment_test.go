@@ -65,8 +65,10 @@ var manifests = []string{"kubernetes.yaml", "deployment.yaml"}
 
 func TestDockerfileSuitsTheManifests(t *testing.T) {
 	find := func(pattern string) string { return fromExample(t, "Dockerfile", pattern) }
+	require.FileExists(t, filepath.Join("../../..", find(`build \$stele/(topic/archive/\S+)`), "main.go"))
+
 	var programs []string
-	for dir := range strings.FieldsSeq(find(`ARG PACKAGES="(.*)"`)) {
+	for dir := range strings.FieldsSeq(find(`ARG PACKAGES="(.*)"`) + " " + find(`false\) build \$stele/(\S+)`)) {
 		require.FileExists(t, filepath.Join("../../..", dir, "main.go"))
 		programs = append(programs, filepath.Base(dir))
 	}
