@@ -104,3 +104,16 @@ func TestREADME(t *testing.T) {
 		}
 	}
 }
+
+// Without a version, "go get" moves a program from the release that it has pinned to the newest commit.
+func TestInstallCommandsNameAVersion(t *testing.T) {
+	commands := regexp.MustCompile(`go (?:get|install) github\.com/stelelog/.*`)
+	modules := regexp.MustCompile(`github\.com/stelelog/\S+`)
+	for _, page := range pages(t) {
+		for _, command := range commands.FindAllString(read(t, page), -1) {
+			for _, module := range modules.FindAllString(command, -1) {
+				require.Contains(t, module, "@", "%s: %s", page, command)
+			}
+		}
+	}
+}
