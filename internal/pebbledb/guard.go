@@ -51,6 +51,8 @@ type Guard struct {
 	opened atomic.Bool
 	failed chan struct{} // closed when err is set
 
+	flushes atomic.Int64
+
 	broken    atomic.Bool // Pebble has panicked or called Fatalf
 	closing   atomic.Bool // Pebble's Close has been called
 	abandon   sync.Once
@@ -228,6 +230,10 @@ func (g *Guard) Err() error {
 	return g.mu.err
 }
 
+// Flushes returns how many flushes have ended. Pebble's SSTables includes their tables. Unlike Pebble's
+// Metrics, it never waits for a write of the manifest.
+func (g *Guard) Flushes() int64 { return g.flushes.Load() }
+
 // Wait waits until the functions given to Run have returned. After a failure, they may never.
 func (g *Guard) Wait() { g.running.Wait() }
 
@@ -290,11 +296,12 @@ func (l logger) Fatalf(format string, args ...any) {
 	select {}
 }
 
-// events returns the listener for Pebble's errors. It uses only their text,
+// events returns the listener for Pebble's events. It uses only the text of errors,
 // because formatting them any other way adds a stack trace.
 func (g *Guard) events() *pebble.EventListener {
 	return &pebble.EventListener{
 		BackgroundError: g.jobFailed,
+		FlushEnd:        func(pebble.FlushInfo) { g.flushes.Add(1) },
 		CompactionEnd: func(info pebble.CompactionInfo) {
 			if info.Err == nil {
 				g.compactionSucceeded()

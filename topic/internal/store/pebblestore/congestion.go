@@ -49,7 +49,7 @@ func (e *engine) congested() (bool, error) {
 		m := e.pebble.Metrics()
 		e.compactChainIfDue(m)
 
-		depth, err := e.compactingDepth(pacedDepth, m)
+		depth, err := e.compactingDepth(m)
 		if err != nil {
 			return false, err
 		}
@@ -70,11 +70,11 @@ func flushIsBehind(m *pebble.Metrics) bool { return m.MemTable.Count > 2 && m.Fl
 func (e *engine) awaitRoom(size int) error {
 	e.committed.Add(int64(size))
 	if e.unchecked.Add(int64(size)) < minMemtable {
-		return nil // Metrics is too slow for every commit
+		return nil // small commits, such as those of idle stores, need little room
 	}
 
 	for e.guard.Err() == nil {
-		if depth, err := e.compactingDepth(stoppedDepth, e.pebble.Metrics()); depth < stoppedDepth {
+		if room, err := e.hasRoom(); room || err != nil {
 			e.unchecked.Store(0)
 			return err
 		}
@@ -85,14 +85,40 @@ func (e *engine) awaitRoom(size int) error {
 	return e.guard.Err()
 }
 
+// hasRoom reports whether level 0 allows commits. It must be called through e.guard.
+func (e *engine) hasRoom() (bool, error) {
+	// Only a flush adds to level 0, and listing the tables of a large database is slow.
+	flushes := e.guard.Flushes()
+	if flushes == e.roomAt.Load() {
+		return true, nil
+	}
+
+	levels, err := e.pebble.SSTables()
+	if err != nil {
+		return false, err
+	}
+
+	// Metrics waits for any write of the manifest, so only a commit that is about to wait anyway may call it.
+	if depthOf(levels[0]) >= stoppedDepth && isCompacting(e.pebble.Metrics()) {
+		return false, nil
+	}
+	e.roomAt.Store(flushes)
+	return true, nil
+}
+
+// isCompacting reports whether a compaction is running or about to begin. Otherwise nothing would end a wait.
+func isCompacting(m *pebble.Metrics) bool {
+	return m.Compact.NumInProgress > 0 || m.Levels[0].Score > 0
+}
+
 // compactingDepth returns the depth of level 0 if a compaction is running or about to begin, and otherwise 0.
-// It may also return 0 for a depth below least. It must be called through e.guard.
-func (e *engine) compactingDepth(least int, m *pebble.Metrics) (int, error) {
-	if int(m.Levels[0].Sublevels) < least {
+// It may also return 0 for a depth below pacedDepth. It must be called through e.guard.
+func (e *engine) compactingDepth(m *pebble.Metrics) (int, error) {
+	if m.Levels[0].Sublevels < pacedDepth {
 		return 0, nil // the depth is no greater, and costs more to find
 	}
-	if m.Compact.NumInProgress == 0 && m.Levels[0].Score == 0 {
-		return 0, nil // nothing would end a wait
+	if !isCompacting(m) {
+		return 0, nil
 	}
 
 	levels, err := e.pebble.SSTables()

@@ -3,7 +3,9 @@ package pebblestore
 import (
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -115,5 +117,35 @@ func TestOnlyLastingCongestionIsAProblem(t *testing.T) {
 
 		virtual.Sleep(reliefSamples * congestionSample)
 		require.False(t, listed())
+	})
+}
+
+func TestCommitsDoNotWaitForTheManifest(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		fs := simfs.New(1)
+		db := node{t, fs, NewMemory(256 << 20)}.open("a")
+		defer db.Close()
+
+		// The memtables have room for all that is committed while the first flush waits.
+		var syncing atomic.Bool
+		resumes := time.Now().Add(time.Minute)
+		fs.SetHook(func(op simfs.Op) error {
+			if op.Kind == simfs.OpSync && strings.Contains(op.Path, "MANIFEST") {
+				syncing.Store(true)
+				time.Sleep(time.Until(resumes))
+			}
+			return nil
+		})
+
+		for duringSync := 0; duringSync < 8; {
+			require.NoError(t, db.Write(func(w Writer) { w.Set([]byte("k"), make([]byte, minMemtable)) }))
+			require.NoError(t, db.Commit([]byte("1")))
+			require.True(t, time.Now().Before(resumes), "a commit has waited")
+
+			synctest.Wait()
+			if syncing.Load() {
+				duringSync++
+			}
+		}
 	})
 }

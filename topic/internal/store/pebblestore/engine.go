@@ -45,6 +45,7 @@ type engine struct {
 
 	writing   sync.RWMutex // held exclusively by touch
 	unchecked atomic.Int64 // bytes committed since awaitRoom last found room
+	roomAt    atomic.Int64 // guard.Flushes at that time, or -1
 	reporting sync.Once    // starts reportCongestion
 
 	compactingChain atomic.Bool
@@ -76,6 +77,7 @@ func (m *Memory) openEngine(fs storage.FS, dir string, logger *zap.Logger, memta
 		}),
 	}
 	e.lifetime, e.end = context.WithCancel(context.Background())
+	e.roomAt.Store(-1)
 
 	opts := &pebble.Options{
 		Cache:         m.cache,
