@@ -202,6 +202,9 @@ type Mark struct {
 // [raftlog.RecoveryTerm].
 func EpochOf(term storage.Term) uint32 { return uint32(term / raftlog.RecoveryTerm(0)) }
 
+// LateErasureSteps is the age, in units of Env.ErasureStep, at which data that one step should have removed is a problem.
+const LateErasureSteps = 3
+
 // Env holds what a feature shares with its node.
 type Env struct {
 	Life        context.Context // ends when the node closes, is removed or fails; see Ended

@@ -2,9 +2,11 @@ package pebblestore
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -25,6 +27,11 @@ const (
 	rewriteBytes = 128 << 20
 )
 
+// Pebble starts a requested compaction only when none of its own is due, so writes that saturate the disk put a
+// rewrite off for as long as they last. Holding up those writes instead would turn a late erasure into an outage.
+var errRewriteLate = errors.New("the rewrite of the stores' database is overdue, and runs only while compactions keep up with writes: " +
+	"write less to key-value stores, schedules and postponed jobs until it ends, or give the node a faster disk")
+
 // Erase rewrites each database once per step of erasure, until the node closes. dir holds the stores' directories.
 func (m *Memory) Erase(env ext.Env, fs storage.FS, dir string) {
 	late := env.Problems.Track(problem.ErasureLate)
@@ -33,7 +40,7 @@ func (m *Memory) Erase(env ext.Env, fs storage.FS, dir string) {
 	for pause := 30 * time.Second; clock.Sleep(env.Life, env.Clock, pause, nil) == nil; pause = time.Minute {
 		engines, err := m.acquireAll(env, fs, dir)
 		for _, e := range engines {
-			err = errors.Join(err, e.rewriteIfDue(env), m.release(e, env.Life.Err() != nil))
+			err = errors.Join(err, e.rewriteIfDue(env, late), m.release(e, env.Life.Err() != nil))
 		}
 		if err != nil {
 			late.Fail(problem.Subject{}, fmt.Errorf("the database of the stores cannot be rewritten: %w", err))
@@ -63,12 +70,22 @@ func (m *Memory) acquireAll(env ext.Env, fs storage.FS, dir string) (all []*engi
 	return all, nil
 }
 
-func (e *engine) rewriteIfDue(env ext.Env) error {
-	path := e.fs.PathJoin(e.dir, rewrittenFile)
+// rewriteIfDue rewrites the database if the last rewrite began a step ago. It reports to late if it takes too long.
+func (e *engine) rewriteIfDue(env ext.Env, late *problem.Tracker) error {
 	began := clock.System().Now()
-	if began.Sub(e.rewritten(path)).Abs() < env.ErasureStep {
+	previous := e.rewritten()
+	if began.Sub(previous).Abs() < env.ErasureStep {
 		return nil
 	}
+
+	// Without a usable time, the rewrite is due from now. That is stored, or each restart would put off the report.
+	if previous.IsZero() || previous.After(began) {
+		previous = began.Add(-env.ErasureStep)
+		if err := e.setRewritten(previous); err != nil {
+			return err
+		}
+	}
+	defer reportAfter(env, ext.LateErasureSteps*env.ErasureStep-began.Sub(previous), late)()
 
 	// A deletion erases a value only once it has left the memtable.
 	if err := e.guard.Run(e.pebble.Flush); err != nil {
@@ -87,12 +104,23 @@ func (e *engine) rewriteIfDue(env ext.Env) error {
 	}
 
 	// Values that were deleted during the rewrite may remain, so its start is what counts.
-	f, err := e.fs.Create(path, vfs.WriteCategoryUnspecified)
-	if err != nil {
-		return err
+	return e.setRewritten(began)
+}
+
+// reportAfter reports errRewriteLate after a delay, unless stop has returned by then.
+func reportAfter(env ext.Env, delay time.Duration, late *problem.Tracker) (stop func()) {
+	ctx, cancel := context.WithCancel(env.Life)
+	var waiting sync.WaitGroup
+	waiting.Go(func() {
+		if clock.Sleep(ctx, env.Clock, delay, nil) == nil {
+			late.Fail(problem.Subject{}, errRewriteLate)
+		}
+	})
+
+	return func() {
+		cancel()
+		waiting.Wait()
 	}
-	_, err = fmt.Fprintln(f, began.Unix())
-	return errors.Join(err, f.Close())
 }
 
 // lastInTables returns the highest key that a table covers, or nil.
@@ -107,8 +135,8 @@ func (e *engine) lastInTables() (last []byte, _ error) {
 }
 
 // rewritten returns the time in rewrittenFile, or the zero time.
-func (e *engine) rewritten(path string) time.Time {
-	f, err := e.fs.Open(path)
+func (e *engine) rewritten() time.Time {
+	f, err := e.fs.Open(e.fs.PathJoin(e.dir, rewrittenFile))
 	if err != nil {
 		return time.Time{}
 	}
@@ -118,6 +146,16 @@ func (e *engine) rewritten(path string) time.Time {
 		return time.Time{}
 	}
 	return time.Unix(seconds, 0)
+}
+
+// setRewritten stores a time in rewrittenFile.
+func (e *engine) setRewritten(t time.Time) error {
+	f, err := e.fs.Create(e.fs.PathJoin(e.dir, rewrittenFile), vfs.WriteCategoryUnspecified)
+	if err != nil {
+		return err
+	}
+	_, err = fmt.Fprintln(f, t.Unix())
+	return errors.Join(err, f.Close())
 }
 
 // rewrite compacts the next tables with keys from the given one on, and returns where to go on, or nil.

@@ -11,21 +11,27 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
 )
 
+func hourlyErasure(t *testing.T) ext.Env {
+	return ext.Env{Life: t.Context(), Clock: clock.System(), ErasureStep: time.Hour}
+}
+
 // A snapshot keeps an old value in a table of the last level, which no compaction would choose again.
 func TestRewriteDropsWhatASnapshotHasKept(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		const secret = "Zq8#xV1!pL5&mT3^"
 		n := newNode(t, simfs.New(1))
-		f, env := n.open("s"), ext.Env{Life: t.Context(), ErasureStep: time.Hour}
+		f, env := n.open("s"), hourlyErasure(t)
 		defer f.Close()
 		rewrite := func() (found bool) {
-			require.NoError(t, f.engine.rewriteIfDue(env))
+			require.NoError(t, f.engine.rewriteIfDue(env, env.Problems.Track(problem.ErasureLate)))
 			synctest.Wait()
 			names, err := n.fs.List(f.engine.dir)
 			require.NoError(t, err)
@@ -89,7 +95,8 @@ func TestRewriteEndsWhileKeysAscend(t *testing.T) {
 			require.NoError(t, err)
 			require.NoError(t, f.Commit([]byte("1")))
 		}}
-		require.NoError(t, f.engine.rewriteIfDue(ext.Env{Life: t.Context(), ErasureStep: time.Hour}))
+		env := hourlyErasure(t)
+		require.NoError(t, f.engine.rewriteIfDue(env, env.Problems.Track(problem.ErasureLate)))
 		require.Equal(t, 1, rounds)
 	})
 }

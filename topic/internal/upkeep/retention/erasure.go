@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/units"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/local"
 )
 
@@ -31,8 +32,6 @@ import (
 const (
 	// ErasureSteps is the number of steps in Config.EraseWithin.
 	ErasureSteps = 6
-	// lateSteps is the age, in steps, at which data that one step should have removed is a problem.
-	lateSteps = 3
 	// auditEvery is how often a leader looks for such data.
 	auditEvery = 10 * time.Minute
 )
@@ -67,7 +66,7 @@ func (rt *Retainer) eraseDue(part Partition, config metastore.TopicConfig) (entr
 // audit notes in the replica whether its log has data that should have been erased.
 func (rt *Retainer) audit(part Partition, t *metastore.Topic) {
 	r := part.Replica()
-	late := lateSteps * rt.ErasureStep
+	late := ext.LateErasureSteps * rt.ErasureStep
 	var why string
 	check := func(limit time.Duration, what string, age time.Duration, err error) {
 		if err == nil && age > limit { // the scrubber reports a log that cannot be read
