@@ -24,11 +24,16 @@ var errNotAccepted = errors.New("the server did not accept the stream")
 // the network is "unix", at a socket path. The options are passed to grpc.NewClient
 // and must include transport credentials.
 //
+// The function connects directly, whatever HTTPS_PROXY says. To connect through a
+// proxy, pass grpc.WithContextDialer.
+//
 // Each connection has its own gRPC client, so bulk transfers cannot delay
 // heartbeats. It closes itself 5 s after its server stops listening, which lets
 // GracefulStop return even if the server's node is still open.
 func Dialer(options ...grpc.DialOption) func(ctx context.Context, network, addr string) (net.Conn, error) {
-	options = slices.Clone(options)
+	// A proxy in the environment is meant for the host's calls to the outside, and may not reach its peers.
+	options = append(slices.Clone(options), grpc.WithNoProxy())
+
 	return func(ctx context.Context, network, addr string) (net.Conn, error) {
 		target := "passthrough:///" + addr
 		if network == "unix" {

@@ -33,6 +33,7 @@ func Example() {
 func run(ctx context.Context, cfg stele.Config, port net.Listener, creds credentials.TransportCredentials) error {
 	// Keepalives drop frozen clients, which would otherwise block GracefulStop.
 	alive := keepalive.ServerParameters{Time: 10 * time.Second, Timeout: 10 * time.Second}
+	alive.MaxConnectionAgeGrace = time.Minute // keepalives end at MaxConnectionAge, if you set that
 	server := grpc.NewServer(grpc.Creds(creds), grpc.KeepaliveParams(alive))
 	service, err := grpctransport.Register(server) // with your other services, before Serve
 	if err != nil {

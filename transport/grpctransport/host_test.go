@@ -3,8 +3,11 @@ package grpctransport_test
 import (
 	"context"
 	"net"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"os/exec"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -85,18 +88,52 @@ func (f freezer) Read(p []byte) (int, error) {
 
 // gRPC queues the end of a stream behind its data, and gives a handler no way to
 // reset it. Only the server's keepalives, which the manual sets, get rid of the client.
+// They end at MaxConnectionAge, and from then on only MaxConnectionAgeGrace does.
 func TestGracefulStopBesideAFrozenPeer(t *testing.T) {
-	h := serve(t, grpc.KeepaliveParams(keepalive.ServerParameters{Time: time.Second, Timeout: 2 * time.Second}))
-	var frozen atomic.Bool
-	_, server := h.connect(t, grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
-		c, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
-		return freezer{c, &frozen, t.Context().Done()}, err
-	}))
-	frozen.Store(true)
-	_, err := server.Write(make([]byte, 96<<10)) // more than the flow-control window
-	require.NoError(t, err)
-	require.NoError(t, server.Close())
-	start(t, h.GracefulStop)()
+	for name, maxAge := range map[string]time.Duration{"keepalives": 0, "MaxConnectionAge": time.Second} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			h := serve(t, grpc.KeepaliveParams(keepalive.ServerParameters{
+				Time:                  time.Second,
+				Timeout:               2 * time.Second,
+				MaxConnectionAge:      maxAge,
+				MaxConnectionAgeGrace: time.Second,
+			}))
+			var frozen atomic.Bool
+			_, server := h.connect(t, grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+				c, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
+				return freezer{c, &frozen, t.Context().Done()}, err
+			}))
+
+			frozen.Store(true)
+			_, err := server.Write(make([]byte, 96<<10)) // more than the flow-control window
+			require.NoError(t, err)
+			require.NoError(t, server.Close())
+			start(t, h.GracefulStop)()
+		})
+	}
+}
+
+// Go never uses a proxy for a loopback address. Linux takes 0.0.0.0 to mean the loopback address too.
+func TestDialerIgnoresTheProxyOfTheEnvironment(t *testing.T) {
+	platform.NeedLinux(t, "0.0.0.0 as a destination")
+	const variable = "GRPCTRANSPORT_TEST_PROXY"
+	if os.Getenv(variable) == "" {
+		proxy := httptest.NewServer(http.NotFoundHandler()) // it forwards nothing
+		defer proxy.Close()
+
+		// Go reads the variables only once, so the test needs a process.
+		cmd := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$")
+		cmd.Env = []string{variable + "=1", "HTTPS_PROXY=" + proxy.URL}
+		out, err := cmd.CombinedOutput()
+		require.NoError(t, err, "%s", out)
+		return
+	}
+
+	h := serve(t)
+	h.addr = strings.Replace(h.addr, "127.0.0.1", "0.0.0.0", 1)
+	client, server := h.connect(t)
+	requireDelivery(t, client, server, 100)
 }
 
 func TestHostHasGeneratedTheService(t *testing.T) {

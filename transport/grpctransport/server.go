@@ -28,6 +28,9 @@ type Service struct {
 // Register adds the service to a server, usually a *grpc.Server. As for any service,
 // gRPC requires that this happens before Serve.
 //
+// A frozen peer blocks the server's GracefulStop unless the server has keepalives. gRPC ends
+// those at MaxConnectionAge, so a server with that setting also needs MaxConnectionAgeGrace.
+//
 // Messages use the default codec. Reflection describes the service, from the host's generated copy if
 // it links one. A panic in a stream that an interceptor has wrapped is logged through grpclog and ends
 // that connection; recovery interceptors do not see it.

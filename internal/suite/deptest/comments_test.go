@@ -24,8 +24,8 @@ var (
 // exemptNames belong to other software, or start with a field that is named like another type.
 var exemptNames = strings.Fields(`
 	AddRaftVoter BeginQuorumEpoch DescribeQuorum EndQuorumEpoch FetchSnapshot InitProducerId RemoveRaftVoter UpdateRaftVoter
-	DevTools FormatNewest GracefulStop JavaScript MaxConnectionAge MurmurHash2 OpenTelemetry StatefulSet ThreeDotsLabs
-	WebSocket WebSockets
+	DevTools FormatNewest GracefulStop JavaScript MaxConnectionAge MaxConnectionAgeGrace MurmurHash2 OpenTelemetry StatefulSet
+	ThreeDotsLabs WebSocket WebSockets
 	recurring.NAME valkeyrie.NewStore
 	Machine.Index State.Index State.Log.LastIndex`)
 
