@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"time"
 
+	"go.uber.org/zap"
+
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/since"
@@ -127,7 +129,7 @@ func (m member) restoreAuto(ctx context.Context, c *client, cfg backup.RestoreCo
 	restore, err := s.decide(m.cluster())
 	switch {
 	case err != nil:
-		return err
+		return withDenial(err, s.rootDenied)
 	case restore:
 		return m.restoreLatest(ctx, c, s, cfg)
 	}
@@ -135,7 +137,7 @@ func (m member) restoreAuto(ctx context.Context, c *client, cfg backup.RestoreCo
 	if err := backup.Internals().StartEmpty(ctx, m.node); err != nil {
 		return err
 	}
-	m.Logger.Info("the archive has this cluster's label and no history, so the cluster starts empty")
+	m.Logger.Info("the archive has this cluster's label and no history, so the cluster starts empty", zap.NamedError("unsearched", s.rootDenied))
 	return nil
 }
 

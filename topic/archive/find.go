@@ -199,10 +199,12 @@ func (c *client) named(ctx context.Context, history string) (*inventory, error) 
 	if err != nil || len(h.points) > 0 {
 		return h, err
 	}
-	if err := c.checkRoot(ctx); errors.Is(err, ErrNoPoint) {
+
+	denied, err := c.checkRoot(ctx)
+	if errors.Is(err, ErrNoPoint) {
 		return nil, err
 	}
-	return nil, fmt.Errorf("%w: the store has no history %s", ErrNoPoint, history)
+	return nil, withDenial(fmt.Errorf("%w: the store has no history %s", ErrNoPoint, history), denied)
 }
 
 // An inventory is what a store has of a history.

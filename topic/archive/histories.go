@@ -58,6 +58,7 @@ type contents struct {
 	names       []string  // of the histories, including those without points
 	all         []History // that have points
 	inventories map[string]*inventory
+	rootDenied  error // not nil if all is empty and the bucket's root could not be searched; see checkRoot
 }
 
 func (c *client) contents(ctx context.Context) (s contents, err error) {
@@ -86,7 +87,8 @@ func (c *client) contents(ctx context.Context) (s contents, err error) {
 		s.inventories[name] = inventory
 	}
 	if len(s.all) == 0 {
-		return s, c.checkRoot(ctx)
+		s.rootDenied, err = c.checkRoot(ctx)
+		return s, err
 	}
 
 	for i, old := range s.all {
@@ -257,7 +259,7 @@ func (s contents) choose(cluster string, before time.Time) (History, error) {
 	case len(current) > 1:
 		return History{}, fmt.Errorf("%w; name one, as HISTORY@latest, of %s", ErrAmbiguous, describe(current))
 	case len(current) == 0:
-		return History{}, s.whyNone()
+		return History{}, withDenial(s.whyNone(), s.rootDenied)
 	}
 
 	// Go back through the replaced histories while the time precedes the first point. If earlier points have expired, the

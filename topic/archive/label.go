@@ -38,6 +38,9 @@ func missingLabel(cluster string) error {
 // The directory of a [Dir] must exist, so one below a mount point is never labeled while it is not mounted. If root
 // calls Init, the new files go to the directory's owner.
 //
+// Release 0.4.0 wrote to a bucket's root, whatever the URL's path. Init refuses an empty path if it finds histories
+// there. With credentials that are limited to the path, it relies on the caller that none is this cluster's.
+//
 // It returns ErrLabel if the store has the label of another cluster, or only the histories of others. Other errors
 // include ErrUnsafeStore and those of [Histories].
 func Init(ctx context.Context, store Store, cluster string) error {

@@ -1,6 +1,8 @@
 package archive
 
 import (
+	"context"
+	"io/fs"
 	"testing"
 	"time"
 
@@ -9,6 +11,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/bucket"
 	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/backup"
 )
 
@@ -67,5 +70,110 @@ func TestNewClusterWritesBelowThePath(t *testing.T) {
 		restored := feature.Start(s.TB, 1)
 		require.NoError(s, RestoreOnce(s.Ctx, restored.Current(), path, Query{}, backup.RestoreConfig{}))
 		require.Equal(s, "own", restored.Text("t"))
+	})
+}
+
+func denied(context.Context, bucket.Request, func() error) error { return fs.ErrPermission }
+
+// limitedTo returns the store of a URL with a path, for credentials that allow nothing outside it.
+func limitedTo(path *bucket.Memory) withPath {
+	root := new(bucket.Memory)
+	root.SetFault(denied)
+	return withPath{path, root}
+}
+
+func TestCredentialsForThePathStartANewCluster(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		s := newCluster(t, "shop", 1, new(bucket.Memory))
+		path := limitedTo(s.store)
+
+		began := time.Now()
+		require.NoError(t, Init(s.Ctx, path, "shop"))
+		require.Zero(t, time.Since(began), "a refusal is not repeated")
+
+		require.NoError(t, RestoreAuto(s.Ctx, s.Current(), path, backup.RestoreConfig{}))
+		s.Create("t", stele.TopicConfig{})
+		s.archiveTo(path)
+		s.save("a")
+		require.Empty(t, s.status().Break, "the label says that the store is new")
+
+		restored := s.replaced()
+		require.NoError(t, RestoreAuto(restored.Ctx, restored.Current(), path, backup.RestoreConfig{}))
+		require.Equal(t, "a", restored.Text("t"))
+	})
+}
+
+// The cluster may be one of release 0.4.0 that has lost its disks.
+func TestRootThatCannotBeListedIsReported(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		const hint = "s3://backups, where release 0.4.0"
+		s := newCluster(t, "shop", 1, new(bucket.Memory))
+		path := limitedTo(s.store)
+
+		for _, q := range []Query{{}, {History: "20300101T000000Z-0000abcd"}} {
+			_, err := Find(s.Ctx, path, q)
+			require.ErrorIs(t, err, ErrNoPoint)
+			require.ErrorIs(t, err, fs.ErrPermission)
+			require.ErrorContains(t, err, hint)
+			require.NotContains(t, err.Error(), "secret")
+		}
+
+		refused := newCluster(t, "shop", 1, s.store)
+		err := RestoreAuto(s.Ctx, refused.Current(), path, backup.RestoreConfig{})
+		require.ErrorIs(t, err, ErrLabel)
+		require.ErrorContains(t, err, hint)
+
+		s.Create("t", stele.TopicConfig{})
+		s.archiveTo(path)
+		s.save("a")
+		require.Contains(t, s.status().Break, hint)
+	})
+}
+
+func TestOutageOfTheRootIsNotARefusal(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		root := new(bucket.Memory)
+		require.NoError(t, root.Create(t.Context(), markersPrefix+"20300101T000000Z-0000abcd", []byte("marker")))
+		path := withPath{new(bucket.Memory), root}
+
+		root.SetFault(bucket.Down)
+		require.ErrorIs(t, Init(t.Context(), path, "shop"), bucket.ErrDown)
+
+		time.AfterFunc(readPatience/2, func() { root.SetFault(nil) })
+		require.ErrorContains(t, Init(t.Context(), path, "shop"), "has history 20300101T000000Z-0000abcd")
+	})
+}
+
+func TestArchiveMovesToAPathOnlyOnceThatIsLabeled(t *testing.T) {
+	run(t, 1, Config{}, func(s *site) {
+		s.archivers[0].Close()
+		old := s.status().History
+		path := limitedTo(new(bucket.Memory))
+
+		// The cluster cannot tell whether its history is at the root.
+		s.archiveTo(path)
+		s.put("a")
+		time.Sleep(2 * time.Minute)
+		require.Equal(s, old, s.status().History)
+		require.Contains(s, s.status().Failure, "stele archive init")
+
+		require.NoError(s, Init(s.Ctx, path, s.Current().Internals().Status().Cluster))
+		s.sync()
+		require.NotEqual(s, old, s.status().History)
+		require.Contains(s, s.status().Break, old)
+	})
+}
+
+func TestLostPointBelowThePathBeginsANewHistory(t *testing.T) {
+	run(t, 1, Config{}, func(s *site) {
+		s.archivers[0].Close()
+		old := s.status().History
+		for _, key := range s.store.Keys(old + "/") {
+			s.store.Change(key, func([]byte) []byte { return nil })
+		}
+
+		s.archiveTo(limitedTo(s.store))
+		s.save("a")
+		require.NotEqual(s, old, s.status().History)
 	})
 }

@@ -135,6 +135,8 @@ type client struct {
 	patience time.Duration
 	site     *hostcall.Site
 	slots    chan struct{}
+	// expectsDenial makes fs.ErrPermission final. Otherwise it is repeated, since credentials may be being renewed.
+	expectsDenial bool
 	// stalled, if not nil, gets the error of a request that has failed since a time: after writePatience, and
 	// then every maxRetry. If the request then succeeds, it gets nil. Calls are concurrent.
 	stalled func(since time.Time, err error)
@@ -152,6 +154,13 @@ func (c *client) patient(stalled func(since time.Time, err error)) *client {
 func (c *client) impatient() *client {
 	p := *c
 	p.patience = writePatience
+	return &p
+}
+
+// unlessDenied returns a client that repeats a failed request only if access was not denied.
+func (c *client) unlessDenied() *client {
+	p := *c
+	p.expectsDenial = true
 	return &p
 }
 
@@ -182,7 +191,7 @@ func call[T any](
 	var failing time.Time // monotonic
 	due := writePatience  // the next report
 	again := func(err error) bool {
-		if !request.NotRefused(err) {
+		if !request.NotRefused(err) || (c.expectsDenial && errors.Is(err, fs.ErrPermission)) {
 			return false
 		}
 

@@ -395,8 +395,12 @@ func (t *turn) announce(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+
+		var denied error
 		if len(others) == 0 {
-			others = t.store.historiesAtRoot(ctx)
+			if others, denied, err = t.store.historiesAtRoot(ctx); err != nil {
+				return err
+			}
 		}
 
 		err = t.set(ctx, func(s *archiving.State) {
@@ -407,6 +411,9 @@ func (t *turn) announce(ctx context.Context) error {
 			if !restored && len(others) > 0 { // as after the loss of all disks, if nobody asked for a restore
 				t.noteBreak(s, fmt.Sprintf("this cluster was not restored, but the store has history %.100s; history %s begins beside it",
 					others[len(others)-1], name))
+			}
+			if denied != nil {
+				t.noteBreak(s, fmt.Sprintf("history %s begins in a store without a label; %v", name, denied))
 			}
 		})
 		if err != nil {

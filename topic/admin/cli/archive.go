@@ -2,9 +2,12 @@ package cli
 
 import (
 	"bufio"
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"text/tabwriter"
 	"time"
 
@@ -104,6 +107,13 @@ func runInitArchive(ctx context.Context, args []string, con console) error {
 		if err := archive.Init(ctx, store, *cluster); err != nil {
 			return err
 		}
+
+		// The label lets a cluster start empty, so this is the time to mention an archive that Init could not see.
+		if _, err := archive.Find(ctx, store, archive.Query{}); errors.Is(err, archive.ErrNoPoint) && errors.Is(err, fs.ErrPermission) {
+			fmt.Fprintln(f.io.err, "note: the credentials cannot list the bucket's root, where release 0.4.0 wrote its archives; "+
+				"if this cluster has one there, give its nodes the URL without the path")
+		}
+
 		done := "the store is labeled for cluster " + *cluster
 		return f.show(api.OrderAnswer{Done: done}, "%s\n", done)
 	})
@@ -207,10 +217,13 @@ func runVerifyArchive(ctx context.Context, args []string, con console) error {
 // historiesOf returns the histories in a store. Finding none is an error, as a mistyped location would be.
 func historiesOf(ctx context.Context, store archive.Store) ([]archive.History, error) {
 	all, err := archive.Histories(ctx, store)
-	if err == nil && len(all) == 0 {
-		err = fmt.Errorf("%w: the store is empty", archive.ErrNoPoint)
+	if err != nil || len(all) > 0 {
+		return all, err
 	}
-	return all, err
+
+	// Find knows why there is none. It succeeds only if the first point has just been written.
+	_, err = archive.Find(ctx, store, archive.Query{})
+	return nil, cmp.Or(err, fmt.Errorf("%w: the store is empty", archive.ErrNoPoint))
 }
 
 const readArchiveAbout = `

@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"math/rand/v2"
 	"net/url"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -14,6 +15,7 @@ import (
 	"gocloud.dev/blob/memblob"
 
 	"github.com/stelelog/stele/internal/testkit/bucket"
+	"github.com/stelelog/stele/topic/admin/cli"
 	"github.com/stelelog/stele/topic/archive"
 )
 
@@ -69,4 +71,25 @@ func TestThePathIsThePrefix(t *testing.T) {
 	_, err = archive.Find(t.Context(), store, archive.Query{})
 	require.ErrorContains(t, err, scheme+"://backups has history 20300101T000000Z-0000abcd")
 	require.NotContains(t, err.Error(), "secret")
+}
+
+func TestCommandsSayThatTheyCannotSeeTheRoot(t *testing.T) {
+	root := new(bucket.Memory)
+	store := belowRoot{new(bucket.Memory), root, "limited://backups"}
+	archive.Register("limited", func(context.Context, string) (archive.Store, error) { return store, nil })
+
+	run := func(command string, want int) string {
+		var out strings.Builder
+		args := strings.Fields("archive " + command + " -store limited://backups/shop")
+		require.Equal(t, want, cli.Run(t.Context(), cli.Config{Stdout: &out, Stderr: &out}, args), "%s", &out)
+		return out.String()
+	}
+
+	for command, want := range map[string]int{"init -cluster shop": 0, "histories": 1, "verify": 1} {
+		root.SetFault(func(context.Context, bucket.Request, func() error) error { return fs.ErrPermission })
+		require.Contains(t, run(command, want), "release 0.4.0", command)
+
+		root.SetFault(nil)
+		require.NotContains(t, run(command, want), "release 0.4.0", command)
+	}
 }
