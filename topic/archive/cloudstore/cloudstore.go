@@ -12,7 +12,12 @@
 // refuses the SDK's checksums, add request_checksum_calculation=when_required.
 //
 // Each SDK finds its credentials in its usual places; see https://gocloud.dev/howto/blob. They must allow
-// creating, reading, listing and deleting objects. The build tags nos3, nogcs and noazure leave an SDK out.
+// creating, reading, listing and deleting objects below the path. Until a request has succeeded, each failure makes
+// the store look for them again, so a file with credentials may appear after archive.Open. If Google's SDK finds
+// none and GOOGLE_APPLICATION_CREDENTIALS is not set, archive.Open fails, because that SDK looks for a metadata
+// server only once in a process.
+//
+// The build tags nos3, nogcs and noazure leave an SDK out.
 //
 // If an S3 server returns no checksums, the SDK logs each read until the URL has
 // response_checksum_validation=when_required. The archive has checksums of its own.
@@ -24,6 +29,7 @@ import (
 	"io"
 	"io/fs"
 	"iter"
+	"net/http"
 	"net/url"
 	"path"
 	"strings"
@@ -48,19 +54,20 @@ func open(ctx context.Context, location string) (archive.Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	root, err := openBucket(ctx, location)
+	root, err := openStore(ctx, u)
 	folder := strings.Trim(path.Clean("/"+u.Path), "/")
 	if err != nil || folder == "" {
 		return root, err
 	}
 
-	u.Path = ""
-	u.RawPath = ""
-	below := u.Query()
-	below.Set("prefix", folder+"/"+below.Get("prefix"))
-	u.RawQuery = below.Encode()
+	query := u.Query()
+	query.Set("prefix", folder+"/"+query.Get("prefix"))
+	below := *u
+	below.Path = ""
+	below.RawPath = ""
+	below.RawQuery = query.Encode()
 
-	store, err := openBucket(ctx, u.String())
+	store, err := openStore(ctx, &below)
 	if err != nil {
 		return nil, err
 	}
@@ -76,15 +83,6 @@ type belowRoot struct {
 
 // BucketRoot lets package archive find the histories of release 0.4.0, which ignored the path.
 func (s belowRoot) BucketRoot() (archive.Store, string) { return s.root, s.location }
-
-// openBucket leaves the bucket open for the life of the process.
-func openBucket(ctx context.Context, location string) (archive.Store, error) {
-	bucket, err := blob.OpenBucket(context.WithoutCancel(ctx), location) // credentials may keep the context
-	if err != nil {
-		return nil, err
-	}
-	return New(bucket), nil
-}
 
 // New returns a store in a bucket, which must stay open while it is used. The driver must support
 // blob.WriterOptions.IfNotExist across processes. That of fileblob does not; use archive.Dir.
@@ -112,7 +110,7 @@ func (s store) Create(ctx context.Context, key string, data []byte) error {
 
 func (s store) Get(ctx context.Context, key string) ([]byte, error) {
 	data, err := s.bucket.ReadAll(ctx, key)
-	if gcerrors.Code(err) == gcerrors.NotFound {
+	if mayBeMissing(err) {
 		return nil, s.confirm(ctx, key, fs.ErrNotExist, err)
 	}
 	return data, objectError(err)
@@ -120,10 +118,16 @@ func (s store) Get(ctx context.Context, key string) ([]byte, error) {
 
 func (s store) Delete(ctx context.Context, key string) error {
 	err := s.bucket.Delete(ctx, key)
-	if gcerrors.Code(err) == gcerrors.NotFound {
+	if mayBeMissing(err) {
 		return s.confirm(ctx, key, fs.ErrNotExist, err)
 	}
 	return objectError(err)
+}
+
+// mayBeMissing reports whether an error can stand for a missing object. S3 denies access to one instead, unless the
+// caller may list the bucket, which a policy for one path may not count as.
+func mayBeMissing(err error) bool {
+	return gcerrors.Code(err) == gcerrors.NotFound || httpStatus(err) == http.StatusForbidden
 }
 
 // confirm returns claim, which is fs.ErrExist or fs.ErrNotExist, if a listing agrees with it. Otherwise it

@@ -34,6 +34,18 @@ import (
 
 const testSecret = "secret-of-this-test"
 
+// isolateAWS leaves the SDK no credentials, and no metadata server to ask for them.
+func isolateAWS(t *testing.T) {
+	for _, variable := range os.Environ() {
+		if name, _, _ := strings.Cut(variable, "="); strings.HasPrefix(name, "AWS_") {
+			t.Setenv(name, "")
+		}
+	}
+	t.Setenv("AWS_EC2_METADATA_DISABLED", "true")
+	t.Setenv("AWS_CONFIG_FILE", os.DevNull)
+	t.Setenv("AWS_SHARED_CREDENTIALS_FILE", os.DevNull)
+}
+
 // startS3 starts the SeaweedFS that STELE_WEED names, on loopback, and returns the URL of a bucket there.
 func startS3(t *testing.T) string {
 	weed := os.Getenv("STELE_WEED")
@@ -41,18 +53,9 @@ func startS3(t *testing.T) string {
 		t.Skip("set STELE_WEED to the path of SeaweedFS's program, weed, and build without the tag nos3")
 	}
 	dir := t.TempDir()
-	// The SDK must use these credentials, and look for no others.
-	for _, variable := range os.Environ() {
-		if name, _, _ := strings.Cut(variable, "="); strings.HasPrefix(name, "AWS_") {
-			t.Setenv(name, "")
-		}
-	}
-	for name, value := range map[string]string{
-		"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": testSecret, "AWS_EC2_METADATA_DISABLED": "true",
-		"AWS_CONFIG_FILE": os.DevNull, "AWS_SHARED_CREDENTIALS_FILE": os.DevNull,
-	} {
-		t.Setenv(name, value)
-	}
+	isolateAWS(t)
+	t.Setenv("AWS_ACCESS_KEY_ID", "test")
+	t.Setenv("AWS_SECRET_ACCESS_KEY", testSecret)
 	identities := `{"identities": [{"name": "test", "actions": ["Admin"], "credentials": [{"accessKey": "test", "secretKey": "` + testSecret + `"}]}]}`
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "s3.json"), []byte(identities), 0o600))
 	args := []string{
