@@ -36,6 +36,7 @@ var integration = []string{
 	"internal/suite/e2e",
 	"internal/suite/fleet",
 	"internal/suite/killtest",
+	"internal/suite/mutants",
 	"internal/suite/pressure",
 	"internal/suite/programs",
 	"internal/suite/release",
