@@ -342,6 +342,8 @@ func (p *producing) send(ctx context.Context, batch []line) (rest []line, why, e
 	switch {
 	case len(lost) > 0:
 		return nil, nil, fmt.Errorf("%s may or may not have been appended (-at-least-once sends such lines again): %w", describe(lost), why)
+	case len(invalid) > 0 && p.acked == 0: // or the user would assume that the lines before it were written
+		return nil, nil, fmt.Errorf("%s refused: %w; no line was acknowledged", describe(invalid), whyInvalid)
 	case len(invalid) > 0:
 		return nil, nil, fmt.Errorf("%s refused: %w", describe(invalid), whyInvalid)
 	case len(refused) > 0:

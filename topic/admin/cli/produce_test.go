@@ -112,6 +112,10 @@ func TestProduceNamesTheBadLineAndThoseWritten(t *testing.T) {
 	require.Equal(t, "cluster produce: line 5303 refused: invalid record: the value is not JSON; acknowledged: only lines 1 to 5000\n", errs)
 	require.Equal(t, good[:2*batchLines], mustRun(t, "", "consume", "-topic", "j", "-http", l.url))
 
+	// The lines before the bad one share its batch, so a user must not continue from there.
+	_, errs = produce("1\n2\n{\n4\n", "-topic j")
+	require.Equal(t, "cluster produce: line 3 refused: invalid record: the value is not JSON; no line was acknowledged\n", errs)
+
 	// Lines with keys succeed or fail one by one.
 	_, errs = produce("a=1\na=1\nb={\nc=1\nd={\ne=1\n", "-topic j -key-separator =")
 	require.Contains(t, errs, "lines 3, 5 refused: invalid record: the value is not JSON; acknowledged: only lines 1 to 2, 4, 6\n")
@@ -119,9 +123,9 @@ func TestProduceNamesTheBadLineAndThoseWritten(t *testing.T) {
 	_, err := l.node.CreateTopic(t.Context(), "small", stele.TopicConfig{Compact: true, MaxRecordBytes: 1024})
 	require.NoError(t, err)
 	_, errs = produce("a=1\nb\nc=1\n", "-topic small -key-separator = -partition 0")
-	require.Equal(t, "cluster produce: line 2 refused: invalid record: a compacted topic requires a key\n", errs)
+	require.Equal(t, "cluster produce: line 2 refused: invalid record: a compacted topic requires a key; no line was acknowledged\n", errs)
 	_, errs = produce("a=1\nb="+strings.Repeat("x", 1024)+"\n", "-topic small -key-separator = -partition 0")
-	require.Equal(t, "cluster produce: line 2 refused: invalid record: too large: 1025 bytes, the limit is 1024\n", errs)
+	require.Equal(t, "cluster produce: line 2 refused: invalid record: too large: 1025 bytes, the limit is 1024; no line was acknowledged\n", errs)
 }
 
 func TestProduceSkipsBlankLinesOnlyIfTheyAreRefused(t *testing.T) {
