@@ -130,6 +130,19 @@ func TestRootThatCannotBeListedIsReported(t *testing.T) {
 	})
 }
 
+// A cluster that was restored has found its data, so the root hides nothing from it.
+func TestRestoredClusterNeedsNoAccessToTheRoot(t *testing.T) {
+	run(t, 1, Config{}, func(s *site) {
+		s.save("a")
+		restored := s.replaced()
+		require.NoError(s, RestoreOnce(restored.Ctx, restored.Current(), s.store, Query{}, backup.RestoreConfig{}))
+
+		restored.archiveTo(limitedTo(new(bucket.Memory)))
+		restored.save("b")
+		require.Empty(s, restored.status().Break)
+	})
+}
+
 func TestOutageOfTheRootIsNotARefusal(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		root := new(bucket.Memory)

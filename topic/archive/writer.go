@@ -412,7 +412,7 @@ func (t *turn) announce(ctx context.Context) error {
 				t.noteBreak(s, fmt.Sprintf("this cluster was not restored, but the store has history %.100s; history %s begins beside it",
 					others[len(others)-1], name))
 			}
-			if denied != nil {
+			if !restored && denied != nil {
 				t.noteBreak(s, fmt.Sprintf("history %s begins in a store without a label; %v", name, denied))
 			}
 		})
