@@ -41,6 +41,8 @@
 //	Call(peer)         --> queue (bytes bounded) --> writer ==TCP==> reader --> HandleCall
 //	                                    caller <-- reader <==TCP== writer <-- queue <--'
 //
+// A node's reads with large responses get a second connection for calls; see tcp_bulk.go.
+//
 // A connection belongs to the side that dialed it, so two communicating nodes have one in each
 // direction. The accepting side sends only responses and pings. Responses go in order, and a large
 // one is dropped if its caller gives up while it is queued. See format.go for the wire format.
@@ -99,8 +101,8 @@
 //	accept      one from Start, and one per accepted connection, which
 //	            performs the handshake and then reads
 //	send        one per accepted connection and stream; writes its queue
-//	run         one per peer and lane while it has a connection or queued
-//	            frames; dials, backs off and writes
+//	run         one per peer and lane, or two for calls, while it has a
+//	            connection or queued frames; dials, backs off and writes
 //	receive     one per dialed connection
 //	handlers    one per call being served
 //	watch       one; sends pings, and closes connections that are silent or

@@ -10,8 +10,9 @@ import (
 // UserLimits bounds what all clients of one user hold on one node together. Members are not
 // limited. A zero field selects its default.
 type UserLimits struct {
-	// Connections limits open connections; a client has one to each member. A further client
-	// is refused with RefusedBusy, and tries again. The default is 10,000, the range 1 to 1,048,576.
+	// Connections limits open connections. A client has one to each member, and while it reads a
+	// second, which is not counted. A further client is refused with RefusedBusy, and tries again.
+	// The default is 10,000, the range 1 to 1,048,576.
 	Connections int
 	// Requests limits the calls in progress, including long polls. Further ones fail with
 	// ErrUnreachable. The default is 100,000, the range 1 to 16,777,216.
@@ -48,8 +49,11 @@ type accounts struct {
 
 // An account is what one user holds.
 type account struct {
-	user  string
-	conns int // guarded by accounts.mu
+	user string
+
+	// These fields are guarded by accounts.mu.
+	byProcess map[uint64]int // the open connections
+	conns     int            // those that count against UserLimits.Connections
 
 	mu           sync.Mutex
 	calls, bytes int
@@ -60,26 +64,37 @@ type account struct {
 type quota struct {
 	t       *TCP
 	account *account
+	process uint64
 	bytes   int // guarded by account.mu
 }
 
 // openQuota counts a user's connection. It returns nil if the user has too many.
-func (t *TCP) openQuota(user string) *quota {
+func (t *TCP) openQuota(user string, process uint64) *quota {
 	t.accounts.mu.Lock()
 	defer t.accounts.mu.Unlock()
 
 	a := t.accounts.byUser[user]
 	if a == nil {
-		a = &account{user: user}
+		a = &account{user: user, byProcess: make(map[uint64]int)}
 		t.accounts.byUser[user] = a
 	}
 
-	if a.conns >= t.cfg.UserLimits.Connections {
-		t.stats.limited.Add(1)
-		return nil
+	if a.countsNextLocked(process) {
+		if a.conns >= t.cfg.UserLimits.Connections {
+			t.stats.limited.Add(1)
+			return nil
+		}
+		a.conns++
 	}
-	a.conns++
-	return &quota{t: t, account: a}
+
+	a.byProcess[process]++
+	return &quota{t: t, account: a, process: process}
+}
+
+// countsNextLocked reports whether a further connection of a process counts against the limit. The second does not, or
+// the clients that read would take the places of others. Process 0 may stand for several.
+func (a *account) countsNextLocked(process uint64) bool {
+	return process == 0 || a.byProcess[process] != 1
 }
 
 // close releases all that the connection holds. Its goroutines must have ended.
@@ -91,9 +106,18 @@ func (q *quota) close() {
 
 	q.t.accounts.mu.Lock()
 	defer q.t.accounts.mu.Unlock()
-	q.account.conns--
-	if q.account.conns == 0 {
-		delete(q.t.accounts.byUser, q.account.user)
+
+	a := q.account
+	a.byProcess[q.process]--
+	if a.countsNextLocked(q.process) {
+		a.conns--
+	}
+
+	if a.byProcess[q.process] == 0 {
+		delete(a.byProcess, q.process)
+	}
+	if a.conns == 0 {
+		delete(q.t.accounts.byUser, a.user)
 	}
 }
 

@@ -276,7 +276,7 @@ func (t *TCP) Send(to string, class Class, frame []byte) {
 	}
 
 	sendable := len(frame) <= t.cfg.MaxFrame && t.self.Load() != nil
-	if sendable && t.link(to, lane(class)).offer(item{kind: frameMessage, body: frame}) {
+	if sendable && t.link(linkTo{addr: to, lane: lane(class)}).offer(item{kind: frameMessage, body: frame}) {
 		return
 	}
 	t.stats.classes[class].dropped.add(1, len(frame))
@@ -284,6 +284,7 @@ func (t *TCP) Send(to string, class Class, frame []byte) {
 
 // Call implements Transport.
 func (t *TCP) Call(ctx context.Context, to, method string, req []byte) ([]byte, error) {
+	bulk := netaddr.SeparateBulk(ctx)
 	fail := func(kind, cause error) ([]byte, error) { return nil, callError(kind, to, method, cause) }
 	if err := checkRequest(method, req, t.cfg.MaxFrame); err != nil {
 		return fail(ErrUnreachable, err)
@@ -296,13 +297,14 @@ func (t *TCP) Call(ctx context.Context, to, method string, req []byte) ([]byte, 
 	}
 
 	t.stats.calls.Add(1)
-	var l *link
-	if netaddr.WantsRedial(ctx) {
-		l = t.newLink(linkTo{to, laneCalls})
-		defer l.q.close() // which ends its connection
-	} else {
-		l = t.link(to, laneCalls)
-	}
+	return t.callVia(ctx, to, method, req, bulk)
+}
+
+// call sends a request over the link and waits for its response.
+func (l *link) call(ctx context.Context, method string, req []byte) ([]byte, error) {
+	t := l.t
+	fail := func(kind, cause error) ([]byte, error) { return nil, callError(kind, l.addr, method, cause) }
+
 	c := l.begin()
 	prefix := appendRequest(make([]byte, 0, 17+len(method)), c.id, remaining(ctx, t.cfg.Clock), method)
 	if !l.offer(item{kind: frameRequest, prefix: prefix, body: req, call: c}) {

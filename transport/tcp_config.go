@@ -110,7 +110,8 @@ type TCPConfig struct {
 }
 
 // QueueBytes holds send queue limits in bytes: one for each Class, for requests (Calls), for
-// responses (Answers), and for each direction of a stream.
+// responses (Answers), and for each direction of a stream. A node may open two connections for calls
+// to a peer, and each has these limits.
 type QueueBytes struct {
 	Control, Append, Bulk, Calls, Answers, Stream int
 }

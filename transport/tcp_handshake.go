@@ -202,9 +202,9 @@ func (c *conn) admitInbound() error {
 	if err := c.readIdentity(labelHello, body); err != nil {
 		return err
 	}
-	if user := c.peer.Load().User; user != "" {
-		if c.quota = c.t.openQuota(user); c.quota == nil {
-			return &HandshakeError{Reason: RefusedBusy, Err: fmt.Errorf("user %q", user)}
+	if peer := c.peer.Load(); peer.User != "" {
+		if c.quota = c.t.openQuota(peer.User, peer.Process); c.quota == nil {
+			return &HandshakeError{Reason: RefusedBusy, Err: fmt.Errorf("user %q", peer.User)}
 		}
 	}
 	if err := c.t.roster.enter(c); err != nil {

@@ -18,6 +18,7 @@ import (
 type linkTo struct {
 	addr string
 	lane lane
+	bulk bool // the second link for calls; see tcp_bulk.go
 }
 
 // link is the send queue for one peer and kind of traffic. It survives reconnects, and has a
@@ -29,6 +30,9 @@ type link struct {
 	linkTo
 	q    sendQueue
 	idle atomic.Int64 // keep-alive intervals without use or connection
+
+	up      atomic.Bool // it has a connection
+	refused atomic.Bool // see noteDial
 
 	mu    sync.Mutex
 	calls map[uint64]*call // calls in progress
@@ -66,8 +70,7 @@ func (c *call) settle(resp []byte, kind, err error) {
 	close(c.done)
 }
 
-func (t *TCP) link(addr string, l lane) *link {
-	key := linkTo{addr, l}
+func (t *TCP) link(key linkTo) *link {
 	t.links.RLock()
 	k := t.links.m[key]
 	if k != nil {
@@ -194,6 +197,7 @@ func (l *link) interrupt(err error) {
 func (l *link) run() {
 	for !l.q.stopIfEmpty() {
 		c, err := l.connect()
+		l.noteDial(err)
 		if err != nil {
 			l.fail(err)
 			continue
@@ -260,7 +264,9 @@ func (l *link) useConn(c *conn) {
 	began := clk.Now()
 	var reader sync.WaitGroup
 	reader.Go(func() { c.close(c.receive(l.t.responseLimit(), l.take)) })
+	l.up.Store(true)
 	c.close(c.send())
+	l.up.Store(false)
 	reader.Wait()
 
 	why := context.Cause(c.ctx)

@@ -28,7 +28,7 @@ func TestUnusedLinksArePruned(t *testing.T) {
 		for i := range 50 {
 			tcp.Send(fmt.Sprintf("gone-%d", i), Control, nil)
 		}
-		used := tcp.link("used", lane(Control))
+		used := tcp.link(linkTo{addr: "used", lane: lane(Control)})
 		for range 6 {
 			tcp.Send("used", Control, nil)
 			virtual.Sleep(time.Minute)

@@ -1,0 +1,57 @@
+package transport
+
+import (
+	"context"
+	"errors"
+
+	"github.com/stelelog/stele/internal/netaddr"
+)
+
+// The responses on a connection arrive in order, so on a thin link a few fetches would delay every other call by
+// seconds. Calls that are marked as bulk therefore get a second link to their peer. The peer sees two ordinary
+// connections for calls, and needs no support for this.
+
+// callVia makes a call on the link that suits it.
+func (t *TCP) callVia(ctx context.Context, to, method string, req []byte, bulk *netaddr.Bulk) ([]byte, error) {
+	if netaddr.WantsRedial(ctx) {
+		l := t.newLink(linkTo{addr: to, lane: laneCalls})
+		defer l.q.close() // which ends its connection
+		return l.call(ctx, method, req)
+	}
+
+	first := t.link(linkTo{addr: to, lane: laneCalls})
+	if bulk == nil {
+		return first.call(ctx, method, req)
+	}
+
+	second := t.link(linkTo{addr: to, lane: laneCalls, bulk: true})
+	switch {
+	case !first.up.Load():
+	case second.refused.Load():
+		second.open() // for later calls
+		return first.call(ctx, method, req)
+	case bulk.UsuallySmall && second.open():
+		// The calls that follow this one do wait for the handshake, since a burst must stay off the first connection.
+		return first.call(ctx, method, req)
+	}
+
+	resp, err := second.call(ctx, method, req)
+	if errors.Is(err, ErrUnreachable) && second.refused.Load() && first.up.Load() && ctx.Err() == nil {
+		return first.call(ctx, method, req)
+	}
+	return resp, err
+}
+
+// open starts to connect in the background. It reports false if the link is connected or connecting already.
+func (l *link) open() bool {
+	// A link dials only for a queued item, and this one cancels no call.
+	return !l.q.active() && l.offer(item{kind: frameCancel, prefix: appendID(nil, 0)})
+}
+
+// noteDial records whether the peer refuses a second connection while it serves the first. A server that is shutting
+// down does that, and so does a node of release 0.8.0 or older at its limit of connections.
+func (l *link) noteDial(err error) {
+	if l.bulk {
+		l.refused.Store(err != nil && l.t.link(linkTo{addr: l.addr, lane: laneCalls}).up.Load())
+	}
+}
