@@ -9,6 +9,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/msglimit"
+	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/transport"
 )
 
@@ -27,14 +28,18 @@ var oversized [msglimit.Full + 1]byte
 func (n *Network) Limit() msglimit.Limit { return msglimit.Limit(n.limit.Load()) }
 
 // LearnLimit finds the size limit of a started transport. The interface has no method for that, but
-// a transport refuses an oversized call unsent, and names its limit.
+// a transport refuses an oversized call unsent, and names its limit. The same call shows whether the
+// transport keeps bulk responses apart from the others.
 func (n *Network) LearnLimit(ctx context.Context) {
 	// The result lasts for the node's lifetime, so it must not depend on the caller's deadline.
 	ctx, cancel := clock.WithTimeout(context.WithoutCancel(ctx), clock.System(), limitTimeout)
 	defer cancel()
 
 	// Calling itself keeps the request off the network if the transport has no limit.
-	_, err := n.Transport.Call(ctx, n.Transport.Addr(), limitMethod, oversized[:])
+	bulk := new(netaddr.Bulk)
+	_, err := n.Transport.Call(netaddr.WithBulk(ctx, bulk), n.Transport.Addr(), limitMethod, oversized[:])
+	n.ordered.Store(!bulk.Separated())
+
 	refusal, refused := errors.AsType[*transport.TooLargeError](err)
 	if member, ok := n.relayAddr(entrance); ok && !refused {
 		// A client's own address may be invalid. With an ended context, this call is not sent either.

@@ -33,6 +33,10 @@
 // ones fail unsent, so their callers go on to another node. This is the only place that knows.
 // A member that closes tells its peers, and is then silent at once; see stop.go.
 //
+// # Bulk reads
+//
+// On a host's own transport, reads with large responses wait for room in a window; see read_window.go.
+//
 // Probe runs one goroutine per probe or watch, and a relayed stream has one more than
 // its handler. Close waits for the latter.
 package peers
@@ -114,6 +118,8 @@ type Network struct {
 	entrance      atomic.Pointer[string] // nil unless a client has one
 	responded     atomic.Bool            // a member has responded since a client last checked
 	limit         atomic.Int64           // see Limit
+	ordered       atomic.Bool            // the transport may deliver small responses behind bulk ones
+	windows       sync.Map               // raftlog.NodeID -> *readWindow
 	watchers      watchers
 	held          heldResponses
 	clientHold    atomic.Pointer[error] // see HoldClients
@@ -203,10 +209,13 @@ func (n *Network) callNode(ctx context.Context, to raftlog.NodeID, addr, method 
 		ctx = netaddr.WithRedial(ctx)
 	}
 
-	answer, err := n.callCompatible(ctx, to, addr, method, req)
-	if err != nil {
-		answer, err = n.collect(ctx, to, addr, err)
-	}
+	answer, err := n.callInWindow(ctx, to, func() ([]byte, error) {
+		answer, err := n.callCompatible(ctx, to, addr, method, req)
+		if err != nil {
+			return n.collect(ctx, to, addr, err)
+		}
+		return answer, nil
+	})
 	if method == membership.Method || method == membership.MethodJoin || method == clientMethod {
 		err = explain(ctx, n.cfg.Cluster, addr, err)
 	}

@@ -122,6 +122,7 @@ func (n *Network) dueProbes(newRound bool) (due []path) {
 		if _, ok := members[node]; !ok {
 			delete(p.mu.links, node)
 			delete(p.mu.contacts, node)
+			n.windows.Delete(node)
 		}
 	}
 	for node := range members {
@@ -174,7 +175,12 @@ func (n *Network) probe(ctx context.Context, along path) (watchable bool) {
 	ctx, cancel := clock.WithTimeout(ctx, clock.System(), probeTimeout)
 	defer cancel()
 	stops := n.prober.stopsOf(along.to)
+	sent := clock.System().Now()
 	b, err := n.callVia(ctx, along, addr, probeMethod, nil)
+	if n.ordered.Load() {
+		n.windowOf(along.to).noteProbe(sent, isResponse(err))
+	}
+
 	var reply probeReply
 	switch remote, _ := errors.AsType[*transport.RemoteError](err); {
 	case err == nil:
