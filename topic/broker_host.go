@@ -138,11 +138,8 @@ func (h brokerHost) fetch(
 	buf *[]byte,
 ) (partition.Fetched, error) {
 	if node != h.m.cfg.Node {
-		response, err := h.m.call(ctx, node, wire.MethodFetch, encodeFetch(addressOfPartition(p), fetchCall{FetchRequest: req}), 0)
-		if err != nil {
-			return partition.Fetched{}, request.ReadError(err)
-		}
-		return decodeFetched(response)
+		f, err := h.m.fetchAt(ctx, node, addressOfPartition(p), req, 0, &h.m.ext.brokerFlow)
+		return f, request.ReadError(err)
 	}
 
 	r, err := h.local(p)

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/internal/shortage"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
@@ -34,6 +35,7 @@ type extServers struct {
 	started    atomic.Bool            // a server has started since the last pass of supervise
 	advertised atomic.Pointer[string] // see access.Broker.Advertise
 	stores     atomic.Pointer[ext.ReplicaHandler]
+	brokerFlow netaddr.Flow // of the remote fetches of access.Broker
 
 	shortage.Mutex // guards the following, and starting a server
 	afterAdd       []func(context.Context, metastore.Topic) error
@@ -175,7 +177,11 @@ func (h extHost) attempt(ctx context.Context, q ext.Request) ([]byte, error) {
 	attempt, cancel := context.WithCancel(ctx)
 	defer cancel()
 	if r := m.informed(a); r != nil && q.Node == 0 {
-		go func() { r.awaitOtherLeader(attempt, to); cancel() }()
+		go func(ctx context.Context) { r.awaitOtherLeader(ctx, to); cancel() }(attempt)
+	}
+
+	if q.Bulk != nil {
+		attempt = netaddr.WithBulk(attempt, q.Bulk)
 	}
 
 	req := append(a.Append(make([]byte, 0, wire.AddressSize+len(q.Body)), byte(q.Feature)), q.Body...)

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -64,6 +65,7 @@ type Reader struct {
 	seen        atomic.Int64 // highest watermark seen
 	remoteIndex int          // selects the remote replica to try
 	behind      bool         // the local replica is known to be behind
+	flow        netaddr.Flow // of the remote fetches
 	buf         []byte
 	view        View
 	it          batch.Records // used by Records

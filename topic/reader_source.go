@@ -9,6 +9,7 @@ import (
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/batch"
@@ -196,12 +197,12 @@ func (r *Reader) fetchFrom(ctx context.Context, req partition.FetchRequest, wait
 		return partition.Fetched{}, ErrNoReplica
 	}
 
-	body := encodeFetch(r.address, fetchCall{req, uint32(wait.Milliseconds())})
-	response, err := r.m.call(ctx, node, wire.MethodFetch, body, wait)
-	var f partition.Fetched
-	if err == nil {
-		f, err = decodeFetched(response)
+	var flow *netaddr.Flow
+	if req.From < req.Seen {
+		flow = &r.flow
 	}
+
+	f, err := r.m.fetchAt(ctx, node, r.address, req, wait, flow)
 	if err != nil {
 		r.remoteIndex++ // try another node next time
 		if follower, ok := errors.AsType[*raftlog.NotLeaderError](err); ok && follower.Node != 0 {

@@ -278,11 +278,7 @@ func (l *tapLog) Read(ctx context.Context, node storage.NodeID, from ext.Positio
 func (l *tapLog) fetch(ctx context.Context, node storage.NodeID, req partition.FetchRequest) (partition.Fetched, error) {
 	m := l.r.m
 	if node != m.cfg.Node {
-		response, err := m.call(ctx, node, wire.MethodFetch, encodeFetch(l.r.address, fetchCall{FetchRequest: req}), 0)
-		if err != nil {
-			return partition.Fetched{}, err
-		}
-		return decodeFetched(response)
+		return m.fetchAt(ctx, node, l.r.address, req, 0, &l.r.flow)
 	}
 
 	local := m.replica(l.r.address)

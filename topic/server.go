@@ -12,11 +12,9 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
-	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
-	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/access"
 	"github.com/stelelog/stele/topic/internal/access/archiving"
 	"github.com/stelelog/stele/topic/internal/batch"
@@ -262,32 +260,6 @@ func (s *server) serveSince(ctx context.Context, r *replica, _ byte, body []byte
 		return nil, err
 	}
 	return wire.EncodeSinceResponse(o), nil
-}
-
-// call sends a request to another node and returns the undecoded response. It times out after
-// CallTimeout plus extra.
-func (m *Manager) call(ctx context.Context, to storage.NodeID, method string, request []byte, extra time.Duration) ([]byte, error) {
-	if err := m.cfg.limit().CheckRequest(len(request)); err != nil {
-		return nil, err
-	}
-
-	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, m.cfg.CallTimeout+extra)
-	defer cancel()
-	allowed, release := netaddr.AllowCall(ctx, m.cfg.CallTimeout+extra)
-	defer release()
-	response, err := m.cfg.Caller.Call(allowed, to, method, request)
-	if err == nil {
-		return response, nil
-	}
-
-	if cause := context.Cause(ctx); ctx.Err() != nil && errors.Is(cause, context.DeadlineExceeded) {
-		err = fmt.Errorf("%w: %w", cause, err)
-	}
-	err = fmt.Errorf("topic: %s at %s: %w", method, m.nameOf(to), err)
-	if raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown && !errors.Is(err, raftlog.ErrOutcomeUnknown) {
-		err = raftlog.Unknown(err)
-	}
-	return nil, err
 }
 
 // A Stream is a bidirectional byte stream between two nodes. One goroutine may read while

@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/groupstate"
+	"github.com/stelelog/stele/topic/internal/request"
 )
 
 func (s *Service) newMemberID() groupstate.MemberID {
@@ -137,7 +138,7 @@ func (c *Consumer) heartbeat(ctx context.Context, known groupstate.Revision) (gr
 	ctx, cancel := clock.WithTimeout(ctx, c.service.env.Clock, q.Timeout+interval/4)
 	defer cancel()
 	sent := now()
-	b, err := c.service.source.Call(ctx, q)
+	b, err := c.service.source.Call(request.WithListening(ctx), q)
 	if err != nil {
 		return 0, err
 	}

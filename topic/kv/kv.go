@@ -295,6 +295,7 @@ func (s *Store) list(ctx context.Context, prefix string, cfg ListConfig, read st
 	}
 
 	read.Request = q.Encode()
+	read.Size = stores.SizePage
 	r, err := s.decode(s.handle.Query(ctx, read))
 	if err != nil {
 		return Page{}, err

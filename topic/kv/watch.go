@@ -61,7 +61,7 @@ func (s *Store) watch(ctx context.Context, first, end string, after Revision, re
 		refusal = topic.ErrNoContext
 	}
 
-	q := kvstate.Request{First: first, End: end, After: uint64(after), Wait: kvstate.MaxWait}
+	q := kvstate.Request{First: first, End: end, After: uint64(after)}
 	return func(yield func(Change, error) bool) {
 		err := refusal
 		deliver := func(items []kvstate.Item) bool { return yieldChanges(items, yield) }
@@ -94,9 +94,14 @@ func yieldChanges(items []kvstate.Item, yield func(Change, error) bool) bool {
 }
 
 // poll returns the next changes that q selects, if any.
-func (s *Store) poll(ctx context.Context, q kvstate.Request) (kvstate.Response, error) {
+func (s *Store) poll(ctx context.Context, q kvstate.Request, size stores.Size) (kvstate.Response, error) {
 	q.Type = kvstate.RequestWatch
-	r, err := s.decode(s.handle.Query(ctx, stores.Read{Request: q.Encode(), Wait: q.Wait, Patient: true}))
+	r, err := s.decode(s.handle.Query(ctx, stores.Read{
+		Request: q.Encode(),
+		Wait:    q.Wait,
+		Patient: true,
+		Size:    size,
+	}))
 	switch r.Status {
 	case kvstate.StatusCompacted:
 		err = fmt.Errorf("%w: it begins after %d, and the watcher is at %d", ErrCompacted, r.Revision, q.After)
@@ -108,12 +113,19 @@ func (s *Store) poll(ctx context.Context, q kvstate.Request) (kvstate.Response, 
 
 // pollAll passes changes to deliver until a poll fails, or returns nil once deliver returns false.
 func (s *Store) pollAll(ctx context.Context, q kvstate.Request, deliver func([]kvstate.Item) bool) error {
-	for {
-		r, err := s.poll(ctx, q)
+	// The first poll does not wait, since only a poll that ends promptly can count as the page that it may return.
+	for size := stores.SizePage; ; {
+		r, err := s.poll(ctx, q, size)
 		if err != nil || (len(r.Items) > 0 && !deliver(r.Items)) {
 			return err
 		}
+
 		q.After = r.Revision
+		q.Wait = kvstate.MaxWait
+		size = stores.SizeValues
+		if r.Status == kvstate.StatusMore {
+			size = stores.SizePage
+		}
 	}
 }
 

@@ -63,7 +63,7 @@ func (s *Set) page(ctx context.Context, prefix, after string) ([]leasestate.List
 	if err := s.checkNewCall(ctx, cmp.Or(prefix, "any")); err != nil {
 		return nil, err
 	}
-	response, err := s.handle.Query(ctx, stores.Read{Request: leasestate.List(prefix, after)})
+	response, err := s.handle.Query(ctx, stores.Read{Request: leasestate.List(prefix, after), Size: stores.SizePage})
 	if err != nil {
 		return nil, err
 	}

@@ -135,7 +135,7 @@ func (s *Set) Holder(ctx context.Context, name string) (Holder, error) {
 	if err := checkCall(ctx, name); err != nil {
 		return Holder{}, err
 	}
-	r, err := decode(s.handle.Query(ctx, stores.Read{Request: leasestate.Request{Name: name}.Encode()}))
+	r, err := decode(s.handle.Query(ctx, stores.Read{Request: leasestate.Request{Name: name}.Encode(), Size: stores.SizeSmall}))
 	if err == nil && r.Status == leasestate.StatusFree {
 		return Holder{}, ErrNotHeld
 	}
@@ -215,7 +215,12 @@ func (s *Set) propose(ctx context.Context, c leasestate.Command) (leasestate.Res
 
 // poll sends a request that may wait for leasestate.MaxWait, through any outage.
 func (s *Set) poll(ctx context.Context, request []byte) (leasestate.Response, error) {
-	return decode(s.handle.Query(ctx, stores.Read{Request: request, Wait: leasestate.MaxWait, Patient: true}))
+	return decode(s.handle.Query(ctx, stores.Read{
+		Request: request,
+		Wait:    leasestate.MaxWait,
+		Patient: true,
+		Size:    stores.SizeSmall,
+	}))
 }
 
 func decode(response []byte, err error) (leasestate.Response, error) {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/ext"
@@ -252,6 +253,9 @@ func (q *Queue) send(p uint32, acks []queuestate.Item, limit int) (r reply) {
 	format := q.service.format()
 	request := newRequest(format, q.partition(p), limit, op)
 	request.Once = true
+	if limit > 0 {
+		request.Bulk = &netaddr.Bulk{Flow: &q.deliveries}
+	}
 
 	var available int
 	began := clock.System().Now()
@@ -261,6 +265,9 @@ func (q *Queue) send(p uint32, acks []queuestate.Item, limit int) (r reply) {
 		r, available = decodeReply(format, request.To, response, len(acks), limit)
 	}
 	r.more = available > 0
+	if len(r.messages) > 0 {
+		q.deliveries.NoteTime(len(response), began, clock.System().Now())
+	}
 
 	if limit > 0 {
 		q.poller.update(p, report{

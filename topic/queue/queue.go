@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/ext"
@@ -25,6 +26,7 @@ type Queue struct {
 	settings   queuestate.Settings
 	poller     poller
 	callQueues callQueues
+	deliveries netaddr.Flow // of the responses that lease messages
 	hung       hungCalls
 	refusals   lineage.Refusals
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/invalid"
+	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
@@ -163,7 +164,7 @@ func (q *Queue) receive(ctx context.Context, limit int, timeout <-chan time.Time
 		}
 
 		if p, ok := q.pick(limit, anyPartition); ok {
-			r := q.exchange(ctx, p, &call{limit: limit}, wait)
+			r := q.exchange(ctx, p, &call{limit: limit}, wait+q.deliveries.Delay(clock.System().Now()))
 			if len(r.messages) > 0 || refused(r.err) {
 				return r.messages, r.err
 			}
@@ -296,6 +297,8 @@ func (q *Queue) watch(p uint32, known source) {
 	if known.doubted && r.available > 0 {
 		request = newRequest(q.service.format(), q.partition(p), 0, queuestate.Op{Kind: queuestate.Ack, Queue: q.id})
 		request.Once = true
+		// It must wait for the link as a lease would. Otherwise a worker would drop a lease that is merely queued.
+		request.Bulk = &netaddr.Bulk{Flow: &q.deliveries}
 		_, r.err = q.service.host.Call(env.Life, request)
 		r.committed = r.err == nil
 	}

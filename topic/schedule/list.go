@@ -60,7 +60,7 @@ func (s *Scheduler) page(ctx context.Context, cursor string) ([]schedulestate.It
 	if err := s.store.Require(ctx, since.Recurrence); err != nil {
 		return nil, "", err
 	}
-	response, err := s.store.Query(ctx, stores.Read{Request: schedulestate.List(cursor)})
+	response, err := s.store.Query(ctx, stores.Read{Request: schedulestate.List(cursor), Size: stores.SizePage})
 	if err != nil {
 		return nil, "", err
 	}

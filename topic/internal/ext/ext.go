@@ -23,6 +23,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -188,6 +189,8 @@ type Request struct {
 	Once bool
 	// Timeout bounds each remote attempt. If zero, it is Env.CallTimeout.
 	Timeout time.Duration
+	// Bulk, if not nil, says that the response may be large.
+	Bulk *netaddr.Bulk
 }
 
 // A Mark is a position that can be stored outside its partition: an offset and a recovery epoch. A

@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/permit"
+	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -338,6 +339,11 @@ func (x *exchange) begin() (context.Context, []byte) {
 		}
 	}
 	env.Stats.Forwarded.Add(uint64(len(x.attempts)))
+
+	// A store has a producer of its own, so the first batch speaks for all.
+	if kind, _, _ := reserved.Split(x.attempts[0].queue.topic); kind == "lease" {
+		ctx = request.WithListening(ctx)
+	}
 
 	ctx, x.cancel = context.WithCancelCause(ctx)
 	if !p.cfg.Anonymous { // an anonymous producer cannot resend, so it waits for the response

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -66,7 +67,12 @@ type Snapshot struct {
 
 // Call sends a request. The snapshot is zero unless the operation returns one.
 func Call(ctx context.Context, h ext.Host, to ext.Partition, r Request) (Snapshot, error) {
-	response, err := h.Call(ctx, ext.Request{To: to, Feature: ext.Holds, Body: r.encode(), Idempotent: true})
+	q := ext.Request{To: to, Feature: ext.Holds, Body: r.encode(), Idempotent: true}
+	if r.Op == OpRead && r.Features != 0 { // OpCut ends a pause of the partition, so it must not wait for readers
+		q.Bulk = new(netaddr.Bulk)
+	}
+
+	response, err := h.Call(ctx, q)
 	if err != nil {
 		return Snapshot{}, err
 	}

@@ -3,6 +3,7 @@
 package route
 
 import (
+	"maps"
 	"sync"
 	"time"
 
@@ -19,6 +20,7 @@ import (
 type Cache struct {
 	mu    sync.Mutex
 	hints map[wire.Address]hint
+	late  map[storage.NodeID]time.Time // see RespondedLate
 }
 
 type hint struct {
@@ -35,9 +37,9 @@ type hint struct {
 	namer storage.NodeID
 }
 
-// avoidSilentFor is how long an unresponsive node is avoided, even if others name it as leader.
+// AvoidSilentFor is how long an unresponsive node is avoided, even if others name it as leader.
 // A slow leader is tried again afterwards.
-const avoidSilentFor = producer.FirstAttempt
+const AvoidSilentFor = producer.FirstAttempt
 
 // Find returns the node to try, and whether it is believed to lead. An old guess counts as
 // believed, so that it is retried.
@@ -102,7 +104,7 @@ func (c *Cache) Failed(
 		h.silent = node
 		h.since = now
 	}
-	if now.Sub(h.since) >= avoidSilentFor {
+	if late, ok := c.late[h.silent]; now.Sub(h.since) >= AvoidSilentFor || (ok && !late.Before(h.since)) {
 		h.silent = 0
 	}
 
@@ -121,6 +123,19 @@ func (c *Cache) Failed(
 		h.namer = 0
 	}
 	c.hints[a] = h
+}
+
+// RespondedLate notes that a node has responded to a call that had timed out. The node was only delayed, so it is
+// no longer avoided for the calls that have failed so far.
+func (c *Cache) RespondedLate(node storage.NodeID, now time.Time) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.late == nil {
+		c.late = map[storage.NodeID]time.Time{}
+	}
+
+	maps.DeleteFunc(c.late, func(_ storage.NodeID, at time.Time) bool { return now.Sub(at) >= AvoidSilentFor })
+	c.late[node] = now
 }
 
 // next returns the node of the replica after node's, skipping the silent node.

@@ -35,11 +35,11 @@ func TestASilentNodeIsAskedAgain(t *testing.T) {
 			ask(began)
 			require.Equal(t, map[storage.NodeID]int{1: 1}, asked, "the preferred leader is asked first")
 			for range 6 {
-				ask(began.Add(avoidSilentFor - 1))
+				ask(began.Add(AvoidSilentFor - 1))
 			}
 			require.Equal(t, map[storage.NodeID]int{1: 1, 2: 3, 3: 3}, asked)
 			for range 3 {
-				ask(began.Add(avoidSilentFor))
+				ask(began.Add(AvoidSilentFor))
 			}
 			require.Equal(t, 2, asked[1], "%v", asked)
 		})
@@ -82,4 +82,27 @@ func TestEveryOtherReplicaIsAsked(t *testing.T) {
 			}
 		}
 	}
+}
+
+func TestALateResponseEndsOnlyAnEarlierSilence(t *testing.T) {
+	a := wire.Address{Incarnation: storage.Incarnation{1}}
+	p := metastore.Partition{Replicas: []metastore.Assignment{{Replica: 11, Node: 1}, {Replica: 12, Node: 2}, {Replica: 13, Node: 3}}}
+	at := func(ms int64) time.Time { return time.UnixMilli(ms) }
+
+	var r Cache
+	redirected := func(now time.Time) storage.NodeID {
+		r.Failed(a, p, 2, now, false, &raftlog.NotLeaderError{Node: 1})
+		node, _ := r.Find(a, p, now)
+		return node
+	}
+
+	r.Failed(a, p, 1, at(0), true, nil)
+	r.RespondedLate(3, at(100))
+	require.EqualValues(t, 3, redirected(at(200)))
+
+	r.RespondedLate(1, at(300))
+	require.EqualValues(t, 1, redirected(at(400)))
+
+	r.Failed(a, p, 1, at(500), true, nil)
+	require.EqualValues(t, 3, redirected(at(600)))
 }

@@ -41,6 +41,7 @@ type Handle struct {
 	window    window
 	choice    choice
 	hedges    hedgeBudget
+	sizes     readSizes
 	storeTime clustertime.Estimate
 	worker    atomic.Pointer[worker] // nil unless the store runs here
 	warned    sync.Map               // has the messages of Reference.WarnOnce as keys
@@ -80,7 +81,7 @@ func (h *Handle) Propose(ctx context.Context, command []byte) ([]byte, error) {
 	}
 	h.noteAppended(offset, weight)
 
-	result, err := h.call(ctx, request{op: opResult, next: offset + 1}, Read{})
+	result, err := h.call(ctx, request{op: opResult, next: offset + 1}, Read{Size: SizeSmall})
 
 	// The command is committed, so no error may suggest that it can be repeated.
 	if err != nil {
@@ -99,6 +100,8 @@ type Read struct {
 	Wait time.Duration
 	// Patient makes a call without a deadline go on for as long as no replica responds.
 	Patient bool
+	// Size is that of the response.
+	Size Size
 }
 
 // Query returns a replica's response. It may ask several. Errors have the outcome Retry
@@ -118,7 +121,14 @@ func (h *Handle) Query(ctx context.Context, r Read) ([]byte, error) {
 
 // call returns the response of the local copy, or else of any replica.
 func (h *Handle) call(ctx context.Context, q request, r Read) ([]byte, error) {
-	s := search{request: q, wait: r.Wait, timeout: firstAttempt, reason: errNoResponse}
+	s := search{
+		request: q,
+		wait:    r.Wait,
+		size:    r.Size,
+		timeout: firstAttempt,
+		reason:  errNoResponse,
+	}
+
 	c := h.serving()
 	missed := h.choice.missed.Load()
 	switch {
@@ -186,6 +196,7 @@ func (h *Handle) explain(reason error) error {
 type search struct {
 	request
 	wait    time.Duration // see Read.Wait
+	size    Size
 	timeout time.Duration // of an attempt, on top of wait
 	waited  bool          // the local copy has had its head start
 	reason  error         // why the last attempt failed, unless the context ended it
@@ -209,7 +220,11 @@ func (h *Handle) tryEach(ctx context.Context, nodes []storage.NodeID, s *search)
 
 	outcomes := make(chan outcome, len(nodes))
 	q := s.request
-	timeout := s.timeout + s.wait
+	extra := s.wait // on top of the head start and the timeout
+	if s.size == SizePage && s.wait == 0 {
+		extra = h.sizes.pageDelay(ctx)
+	}
+	timeout := s.timeout + extra
 	var silent []storage.NodeID // were asked, and have neither responded nor failed before their timeout
 	s.lost = 0
 
@@ -228,7 +243,7 @@ func (h *Handle) tryEach(ctx context.Context, nodes []storage.NodeID, s *search)
 			asked++
 			silent = append(silent, node)
 			go func() {
-				response, err := h.attempt(attempts, node, q, timeout)
+				response, err := h.attempt(attempts, node, q, s.size, s.wait > 0, timeout)
 				outcomes <- outcome{node, response, err}
 			}()
 			if node == env.Node && (s.waited || h.choice.overtaken.Load()) {
@@ -238,7 +253,7 @@ func (h *Handle) tryEach(ctx context.Context, nodes []storage.NodeID, s *search)
 			if contest {
 				lead = maxHalvings
 			}
-			timer := env.Clock.NewTimer(s.wait + max(lead.duration()-held, 0))
+			timer := env.Clock.NewTimer(extra + max(lead.duration()-held, 0))
 			defer timer.Stop()
 			turn = timer.C()
 			held = 0
@@ -298,17 +313,21 @@ func (h *Handle) tryEach(ctx context.Context, nodes []storage.NodeID, s *search)
 	return nil, false
 }
 
-func (h *Handle) attempt(ctx context.Context, node storage.NodeID, q request, timeout time.Duration) ([]byte, error) {
+func (h *Handle) attempt(ctx context.Context, node storage.NodeID, q request, size Size, waits bool, timeout time.Duration) ([]byte, error) {
 	s := h.service
 	if node != s.env.Node {
-		return s.host.Call(ctx, ext.Request{
+		bulk, end := h.sizes.begin(size, waits)
+		response, err := s.host.Call(ctx, ext.Request{
 			To:      h.log.Commands(),
 			Node:    node,
 			Feature: ext.Stores,
 			Body:    q.encode(),
 			Once:    true,
 			Timeout: timeout,
+			Bulk:    bulk,
 		})
+		end(response)
+		return response, err
 	}
 
 	ctx, cancel := clock.WithTimeout(ctx, s.env.Clock, timeout)

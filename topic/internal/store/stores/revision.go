@@ -22,7 +22,7 @@ func EpochOf(revision uint64) uint32 { return uint32(revision >> offsetBits) }
 
 // epoch returns the epoch of the store's next revision. It needs cluster version 7.
 func (h *Handle) epoch(ctx context.Context) (uint32, error) {
-	response, err := h.call(ctx, request{op: opEpoch}, Read{})
+	response, err := h.call(ctx, request{op: opEpoch}, Read{Size: SizeSmall})
 	if err != nil {
 		return 0, calls.ReadError(err)
 	}

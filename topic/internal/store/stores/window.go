@@ -130,7 +130,7 @@ func (h *Handle) awaitConfirmation(next storage.Offset) {
 		ended := make(chan error, len(nodes))
 		for _, node := range nodes {
 			go func() {
-				_, err := h.attempt(ctx, node, q, firstAttempt)
+				_, err := h.attempt(ctx, node, q, SizeSmall, false, firstAttempt)
 				ended <- err
 			}()
 		}

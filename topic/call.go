@@ -1,0 +1,108 @@
+package topic
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/netaddr"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/partition"
+	"github.com/stelelog/stele/topic/internal/producer/route"
+	"github.com/stelelog/stele/topic/internal/request"
+	"github.com/stelelog/stele/topic/internal/wire"
+)
+
+// call sends a request to another node and returns the undecoded response. It times out after
+// CallTimeout plus extra.
+func (m *Manager) call(ctx context.Context, to storage.NodeID, method string, req []byte, extra time.Duration) ([]byte, error) {
+	if err := m.cfg.limit().CheckRequest(len(req)); err != nil {
+		return nil, err
+	}
+
+	timeout := m.cfg.CallTimeout + extra
+	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, timeout)
+	defer cancel()
+
+	var response []byte
+	var err error
+	if request.IsListening(ctx) {
+		response, err = m.sendAndListen(ctx, to, method, req, timeout)
+	} else {
+		response, err = m.send(ctx, to, method, req, timeout)
+	}
+	if err == nil {
+		return response, nil
+	}
+
+	if cause := context.Cause(ctx); ctx.Err() != nil && errors.Is(cause, context.DeadlineExceeded) {
+		err = fmt.Errorf("%w: %w", cause, err)
+	}
+	err = fmt.Errorf("topic: %s at %s: %w", method, m.nameOf(to), err)
+	if raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown && !errors.Is(err, raftlog.ErrOutcomeUnknown) {
+		err = raftlog.Unknown(err)
+	}
+	return nil, err
+}
+
+// send passes a request to the network. ctx must end within timeout.
+func (m *Manager) send(ctx context.Context, to storage.NodeID, method string, req []byte, timeout time.Duration) ([]byte, error) {
+	ctx, release := netaddr.AllowCall(ctx, timeout)
+	defer release()
+	return m.cfg.Caller.Call(ctx, to, method, req)
+}
+
+// sendAndListen is like send. If ctx times out, it returns, but the call goes on for as long as the node is avoided.
+func (m *Manager) sendAndListen(ctx context.Context, to storage.NodeID, method string, req []byte, timeout time.Duration) ([]byte, error) {
+	var response []byte
+	var err error
+	done := make(chan struct{})
+	listening, stop := context.WithCancel(request.WithValues(m.lifetime, ctx))
+
+	listen := func() {
+		defer close(done)
+		defer stop()
+		response, err = m.send(listening, to, method, req, timeout+route.AvoidSilentFor)
+		if err == nil && ctx.Err() != nil {
+			m.routes.RespondedLate(to, m.cfg.Clock.Now())
+		}
+	}
+	if ctx.Err() != nil || !(extHost{m}).Go(listen) {
+		stop()
+		return m.send(ctx, to, method, req, timeout)
+	}
+
+	select {
+	case <-done:
+	case <-ctx.Done():
+		if errors.Is(context.Cause(ctx), context.DeadlineExceeded) {
+			m.cfg.Clock.AfterFunc(route.AvoidSilentFor, stop)
+			return nil, raftlog.Unknown(ctx.Err())
+		}
+		stop()
+		<-done
+	}
+	return response, err
+}
+
+// fetchAt fetches from the replica on another node, which waits for records for up to wait. flow is nil if the
+// replica is expected to have none yet.
+func (m *Manager) fetchAt(
+	ctx context.Context,
+	node storage.NodeID,
+	a address,
+	req partition.FetchRequest,
+	wait time.Duration,
+	flow *netaddr.Flow,
+) (partition.Fetched, error) {
+	body := encodeFetch(a, fetchCall{req, uint32(wait.Milliseconds())})
+	bulk := &netaddr.Bulk{Flow: flow, UsuallySmall: flow == nil}
+	response, err := m.call(netaddr.WithBulk(ctx, bulk), node, wire.MethodFetch, body, wait)
+	if err != nil {
+		return partition.Fetched{}, err
+	}
+	return decodeFetched(response)
+}
