@@ -175,9 +175,22 @@ func (d *disk) awaitLocked(path string) {
 	time.Sleep(wait)
 }
 
-// watchBystanders gives the caller a lease and a group membership. It returns a function that checks that the
-// caller has kept both, and that no raft group has had an election.
+// watchBystanders is like watchHolder, and also checks that no raft group has had an election.
 func (c *cluster) watchBystanders() (check func()) {
+	checkHolder := c.watchHolder()
+	terms := c.terms()
+
+	return func() {
+		checkHolder()
+		after := c.terms()
+		maps.DeleteFunc(terms, func(group string, term uint64) bool { return after[group] == term })
+		assert.Empty(c, terms, "these groups have had elections")
+	}
+}
+
+// watchHolder gives the caller a lease and a group membership. It returns a function that checks that the
+// caller has kept both.
+func (c *cluster) watchHolder() (check func()) {
 	leases, err := lease.Open(c.Ctx, c.Current(), "jobs", lease.Config{})
 	require.NoError(c, err)
 	held, err := leases.Acquire(c.Ctx, "import", lease.Options{})
@@ -194,16 +207,11 @@ func (c *cluster) watchBystanders() (check func()) {
 	go func() { _ = consumer.Run(c.Ctx, func(context.Context, stele.ConsumerRecord) error { return nil }) }()
 
 	time.Sleep(5 * time.Second) // for the first elections
-	terms := c.terms()
 
 	return func() {
 		assert.NoError(c, context.Cause(held.Context()), "the lease")
 		assert.False(c, revoked.Load(), "the group has revoked the caller's partition")
 		assert.Len(c, consumer.Assignment(), 1)
-
-		after := c.terms()
-		maps.DeleteFunc(terms, func(group string, term uint64) bool { return after[group] == term })
-		assert.Empty(c, terms, "these groups have had elections")
 	}
 }
 

@@ -1,0 +1,135 @@
+//go:build integration
+
+package pressure
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/virtual"
+)
+
+// queueDelay is the most that the responses of readers should delay the others.
+const queueDelay = time.Second
+
+// Attempts time out in a stall. If the client then avoided the healthy leaders, it would renew too late.
+func TestLeasesAndGroupsSurviveAStallOfABusyLinkAtAnyMoment(t *testing.T) {
+	longtest.Skip(t)
+	virtual.Test(t, func(t *testing.T) {
+		queue := &oneQueue{link: clock.Pacer{Rate: readLink}}
+		checkBystanders := startOn(t, queue).watchBystanders()
+
+		queue.delay.Store(int64(queueDelay))
+		for step := range 15 {
+			time.Sleep(recoveryTime + time.Duration(step)*200*time.Millisecond)
+			queue.stall()
+		}
+		time.Sleep(recoveryTime)
+		checkBystanders()
+	})
+}
+
+// A fast link has no queue, so the bound on the reads in flight must get out of the way.
+func TestReadersKeepTheirSpeedOnALongLink(t *testing.T) {
+	longtest.Skip(t)
+
+	for _, roundTrip := range []time.Duration{20 * time.Millisecond, 150 * time.Millisecond, 400 * time.Millisecond} {
+		t.Run(roundTrip.String(), func(t *testing.T) {
+			virtual.Test(t, func(t *testing.T) {
+				queue := &oneQueue{link: clock.Pacer{Rate: 1e12}}
+				queue.delay.Store(int64(roundTrip - 4*linkDelay))
+				c := startOn(t, queue)
+				read := partitionReaders(itemBytes, 1<<20)(c)
+
+				all := c.startReaders(read)
+				defer all.stop()
+				time.Sleep(roundTrip / 2) // so that no response arrives at the moment of a measurement
+
+				// A reader takes six round trips to open its partition and fetch 5 MB.
+				const perRound = readers * 5_000_000 / 6
+				speed := func(rounds int) int {
+					time.Sleep(time.Duration(rounds) * roundTrip)
+					total, _ := all.take()
+					return int(100 * total / int64(rounds*perRound))
+				}
+
+				first, later := speed(12), speed(12)
+				t.Logf("the readers reach %d%% of the possible speed at first, and then %d%%", first, later)
+				assert.GreaterOrEqual(t, first, 60)
+				assert.GreaterOrEqual(t, later, 99)
+			})
+		})
+	}
+}
+
+func TestReadsThatWaitForAQuorumHoldUpNoReader(t *testing.T) {
+	longtest.Skip(t)
+
+	for _, timeout := range []time.Duration{deadline, 400 * time.Millisecond} {
+		t.Run(fmt.Sprint("in ", timeout), func(t *testing.T) {
+			virtual.Test(t, func(t *testing.T) {
+				c := startOn(t, &oneQueue{link: clock.Pacer{Rate: 1e12}})
+				read := partitionReaders(itemBytes, 1<<20)(c)
+				store := c.fillStore("values", 1, 500_000)
+				get := func(ctx context.Context) error {
+					_, err := store.Get(ctx, keyOf(0))
+					return err
+				}
+				require.NoError(t, get(c.Ctx))
+
+				// The members lose each other, but still serve their logs to the client.
+				c.Cut(0, 1)
+				c.Cut(0, 2)
+				c.Cut(1, 2)
+				gets := c.startCalls(100, timeout, get)
+				defer gets.stop()
+				time.Sleep(3 * time.Second)
+				require.Zero(t, gets.take())
+
+				took := together(3, func() { assert.NoError(t, read(c.Ctx, 0, func(int) {})) })
+				t.Logf("the readers took %v", took)
+				assert.Less(t, took, 1200*time.Millisecond, "the next probe shows that those reads do not use the link")
+			})
+		})
+	}
+}
+
+// One of the members leads the lease set, and one coordinates the group.
+func TestLeasesAndGroupsSurviveASilentMember(t *testing.T) {
+	longtest.Skip(t)
+
+	for _, kind := range networkKinds {
+		for silent := range 3 {
+			t.Run(fmt.Sprint(kind.name, "/", silent), func(t *testing.T) {
+				virtual.Test(t, func(t *testing.T) {
+					n := kind.start(t)
+					read := partitionReaders(itemBytes, 1<<20)(n.cluster)
+					checkHolder := n.watchHolder()
+
+					n.limit()
+					all := n.startReaders(read)
+					defer all.stop()
+					time.Sleep(2 * time.Second)
+
+					n.CutClient(n.Current(), silent)
+					n.Cut(silent, (silent+1)%3)
+					n.Cut(silent, (silent+2)%3)
+					time.Sleep(recoveryTime)
+
+					all.take()
+					time.Sleep(5 * time.Second)
+					_, least := all.take()
+					assert.Positive(t, least, "a reader has not moved to another replica")
+					checkHolder()
+				})
+			})
+		}
+	}
+}
