@@ -4,6 +4,7 @@ import (
 	"maps"
 	"path"
 	"slices"
+	"strings"
 )
 
 // runs holds the figures of each run of one seed on one build.
@@ -49,8 +50,7 @@ func worse(release, tree runs) (names []string) {
 
 		// A call that takes long, or a record that takes space, is better than a failure. The features share
 		// their disks, so the successes of one also slow the others down.
-		whole := path.Join("cluster", path.Base(row), "success")
-		if allowed.isCost && (succeedsMore(release, tree, row+"success") || succeedsMore(release, tree, whole)) {
+		if allowed.isCost && succeedsMore(release, tree, path.Base(row)) {
 			continue
 		}
 
@@ -67,8 +67,19 @@ func worse(release, tree runs) (names []string) {
 	return names
 }
 
-func succeedsMore(release, tree runs, name string) bool {
-	return mean(tree.values(name)) > mean(release.values(name))+tolerances["success"].absolute
+// succeedsMore reports whether clearly more calls of some feature succeed on the tree in a phase.
+func succeedsMore(release, tree runs, phase string) bool {
+	for name := range namesOf(release, tree) {
+		old := release.values(name)
+		if !strings.HasSuffix(name, "/"+phase+"/success") || len(old) == 0 {
+			continue
+		}
+
+		if mean(tree.values(name)) > mean(old)+tolerances["success"].absolute {
+			return true
+		}
+	}
+	return false
 }
 
 func mean(values []float64) (m float64) {

@@ -37,7 +37,8 @@ func TestAFigureIsWorseOnlyBeyondTheReleasesOwnVariation(t *testing.T) {
 		{"a new problem", runs{{}}, each("overloaded/after/listed", 1), []string{"overloaded/after/listed"}},
 		{"slower, because fewer calls fail", runs{{success: 0.5, median: 100}}, runs{{success: 1, median: 900}}, nil},
 		{"slower, for hardly more successes", runs{{success: 0.97, median: 100}}, runs{{success: 1, median: 900}}, []string{median}},
-		{"slower, because others succeed", runs{{"cluster/after/success": 0.5, median: 100}}, runs{{"cluster/after/success": 1, median: 900}}, nil},
+		{"slower, because others succeed", runs{{"produce/after/success": 0.5, median: 100}}, runs{{"produce/after/success": 1, median: 900}}, nil},
+		{"successes of another phase", runs{{"put/during/success": 0.5, median: 100}}, runs{{"put/during/success": 1, median: 900}}, []string{median}},
 		{"successes do not excuse a loss", runs{{"queue/during/success": 0.5}}, runs{{"queue/during/success": 1, letters: 20}}, []string{letters}},
 	} {
 		assert.Equal(t, test.want, worse(test.release, test.tree), test.name)
