@@ -26,12 +26,14 @@ func (t *TCP) callVia(ctx context.Context, to, method string, req []byte, bulk *
 
 	second := t.link(linkTo{addr: to, lane: laneCalls, bulk: true})
 	switch {
-	case !first.up.Load():
+	case !first.up.Load(), second.up.Load():
 	case second.refused.Load():
 		second.open() // for later calls
 		return first.call(ctx, method, req)
 	case bulk.UsuallySmall && second.open():
 		// The calls that follow this one do wait for the handshake, since a burst must stay off the first connection.
+		return first.call(ctx, method, req)
+	case !second.awaitConnection(ctx):
 		return first.call(ctx, method, req)
 	}
 
@@ -43,9 +45,30 @@ func (t *TCP) callVia(ctx context.Context, to, method string, req []byte, bulk *
 }
 
 // open starts to connect in the background. It reports false if the link is connected or connecting already.
-func (l *link) open() bool {
-	// A link dials only for a queued item, and this one cancels no call.
-	return !l.q.active() && l.offer(item{kind: frameCancel, prefix: appendID(nil, 0)})
+func (l *link) open() bool { return !l.q.active() && l.requestDial() }
+
+// requestDial queues an item that cancels no call, since a link dials only for a queued item.
+func (l *link) requestDial() bool { return l.offer(item{kind: frameCancel, prefix: appendID(nil, 0)}) }
+
+// awaitConnection reports whether the link connects within a quarter of a call's time. A name server, a firewall or a
+// full proxy can hold up a dial while the first connection works, and the call must then have time left to use that.
+func (l *link) awaitConnection(ctx context.Context) bool {
+	dialed := l.dialed.Wait()
+	if l.up.Load() || !l.requestDial() {
+		return l.up.Load()
+	}
+
+	clk := l.t.cfg.Clock
+	timer := clk.NewTimer(remaining(ctx, clk) / 4)
+	defer timer.Stop()
+
+	select {
+	case <-dialed:
+	case <-timer.C():
+	case <-ctx.Done():
+	case <-l.t.ctx.Done():
+	}
+	return l.up.Load()
 }
 
 // noteDial records whether the peer refuses a second connection while it serves the first. A server that is shutting

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/internal/testkit/pipenet"
 	"github.com/stelelog/stele/transport"
@@ -30,6 +31,8 @@ type bulkSite struct {
 	client, member *transport.TCP
 	// dialError makes the client's dials fail, after a second.
 	dialError atomic.Pointer[error]
+	// dialDelay is the nanoseconds that the client's dials hang before they go on.
+	dialDelay atomic.Int64
 }
 
 func newBulkSite(t *testing.T) *bulkSite {
@@ -48,6 +51,9 @@ func newBulkSite(t *testing.T) *bulkSite {
 		if err := s.dialError.Load(); err != nil {
 			time.Sleep(time.Second)
 			return nil, *err
+		}
+		if err := clock.Sleep(ctx, clock.System(), time.Duration(s.dialDelay.Load()), nil); err != nil {
+			return nil, err
 		}
 		return network.DialFrom("c")(ctx, kind, addr)
 	}
@@ -126,6 +132,40 @@ func TestBulkCallsUseTheFirstConnectionWhileASecondIsRefused(t *testing.T) {
 		read.Go(func() { s.call(bulk, "1000000") })
 		time.Sleep(100 * time.Millisecond)
 		require.Less(t, s.call(t.Context(), "1"), 200*time.Millisecond, "the second connection is used again")
+	})
+}
+
+// A name server that is down, a firewall or a full proxy can hold up new connections while the old ones work.
+func TestBulkCallsMeetTheirDeadlinesWhileDialsHang(t *testing.T) {
+	for _, hang := range []time.Duration{2 * time.Second, time.Hour} {
+		synctest.Test(t, func(t *testing.T) {
+			s := newBulkSite(t)
+			s.dialDelay.Store(int64(hang))
+
+			var took time.Duration
+			for range 20 {
+				ctx, cancel := context.WithTimeout(asBulk(t.Context()), time.Second)
+				took = s.call(ctx, "1")
+				cancel()
+			}
+			require.Less(t, took, bulkRoundTrip*3/2, "no call waits once the first dial has ended")
+			require.EqualValues(t, 21, s.member.Stats().CallsServed, "each call is executed once")
+		})
+	}
+}
+
+func TestABulkCallWithTimeToSpareWaitsForASlowDial(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newBulkSite(t)
+		s.dialDelay.Store(int64(time.Second))
+
+		var read sync.WaitGroup
+		defer read.Wait()
+		read.Go(func() { s.call(asBulk(t.Context()), "1000000") })
+		for range 20 {
+			time.Sleep(100 * time.Millisecond)
+			require.Less(t, s.call(t.Context(), "1"), 200*time.Millisecond)
+		}
 	})
 }
 

@@ -13,6 +13,7 @@ import (
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/netaddr"
+	"github.com/stelelog/stele/internal/notify"
 )
 
 type linkTo struct {
@@ -31,8 +32,9 @@ type link struct {
 	q    sendQueue
 	idle atomic.Int64 // keep-alive intervals without use or connection
 
-	up      atomic.Bool // it has a connection
-	refused atomic.Bool // see noteDial
+	up      atomic.Bool   // it has a connection
+	refused atomic.Bool   // see noteDial
+	dialed  notify.Signal // a dial has ended, and up shows its result
 
 	mu    sync.Mutex
 	calls map[uint64]*call // calls in progress
@@ -248,6 +250,7 @@ func (l *link) inStartupGrace(err error) bool {
 func (l *link) fail(err error) {
 	l.backOff()
 	l.lose(err)
+	l.dialed.Broadcast()
 	if l.t.ctx.Err() == nil && !l.inStartupGrace(err) {
 		l.t.notices.note(l.addr, "cannot reach peer", zap.Error(err))
 	}
@@ -265,6 +268,7 @@ func (l *link) useConn(c *conn) {
 	var reader sync.WaitGroup
 	reader.Go(func() { c.close(c.receive(l.t.responseLimit(), l.take)) })
 	l.up.Store(true)
+	l.dialed.Broadcast()
 	c.close(c.send())
 	l.up.Store(false)
 	reader.Wait()
