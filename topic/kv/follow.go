@@ -103,7 +103,7 @@ func (f *follower) list(ctx context.Context) (Revision, error) {
 func (f *follower) advance(ctx context.Context, page Page, to Revision) error {
 	q := kvstate.Request{First: f.prefix, End: page.Next + "\x00", After: uint64(page.Revision)}
 	for {
-		r, err := f.store.poll(ctx, q, stores.SizePage)
+		r, err := f.store.poll(ctx, q, stores.Read{Size: stores.SizePage})
 		if err != nil {
 			return err
 		}

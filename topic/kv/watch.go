@@ -93,15 +93,13 @@ func yieldChanges(items []kvstate.Item, yield func(Change, error) bool) bool {
 	return true
 }
 
-// poll returns the next changes that q selects, if any.
-func (s *Store) poll(ctx context.Context, q kvstate.Request, size stores.Size) (kvstate.Response, error) {
+// poll returns the next changes that q selects, if any. read gives their size, and the extra time of each replica.
+func (s *Store) poll(ctx context.Context, q kvstate.Request, read stores.Read) (kvstate.Response, error) {
 	q.Type = kvstate.RequestWatch
-	r, err := s.decode(s.handle.Query(ctx, stores.Read{
-		Request: q.Encode(),
-		Wait:    q.Wait,
-		Patient: true,
-		Size:    size,
-	}))
+	read.Request = q.Encode()
+	read.Patient = true
+
+	r, err := s.decode(s.handle.Query(ctx, read))
 	switch r.Status {
 	case kvstate.StatusCompacted:
 		err = fmt.Errorf("%w: it begins after %d, and the watcher is at %d", ErrCompacted, r.Revision, q.After)
@@ -114,8 +112,9 @@ func (s *Store) poll(ctx context.Context, q kvstate.Request, size stores.Size) (
 // pollAll passes changes to deliver until a poll fails, or returns nil once deliver returns false.
 func (s *Store) pollAll(ctx context.Context, q kvstate.Request, deliver func([]kvstate.Item) bool) error {
 	// The first poll does not wait, since only a poll that ends promptly can count as the page that it may return.
+	// Its replica still gets the time of a long poll, which a page needs on a thin link.
 	for size := stores.SizePage; ; {
-		r, err := s.poll(ctx, q, size)
+		r, err := s.poll(ctx, q, stores.Read{Wait: kvstate.MaxWait, Size: size})
 		if err != nil || (len(r.Items) > 0 && !deliver(r.Items)) {
 			return err
 		}

@@ -133,3 +133,23 @@ func TestLeasesAndGroupsSurviveASilentMember(t *testing.T) {
 		}
 	}
 }
+
+// A page takes longer here than a replica gets for an ordinary read. Further replicas would only share the link.
+func TestAWatchWithABacklogStartsOnAVeryThinLink(t *testing.T) {
+	longtest.SkipSlow(t)
+	virtual.Test(t, func(t *testing.T) {
+		const values, rate = 20, 250_000
+		c := start(t, client, 1, smallestMemory)
+		store := c.fillStore("values", values, itemBytes)
+		c.limitLink(8 * rate)
+		defer time.Sleep(time.Second) // for the packets on the link
+		defer c.limitLink(0)
+
+		ctx, cancel := context.WithTimeout(c.Ctx, values*itemBytes*time.Second/rate+time.Second)
+		defer cancel()
+		for _, err := range store.Watch(ctx, "", 0) {
+			require.NoError(t, err)
+			break
+		}
+	})
+}
