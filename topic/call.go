@@ -88,6 +88,12 @@ func (m *Manager) sendAndListen(ctx context.Context, to storage.NodeID, method s
 	return response, err
 }
 
+// A fetchLimiter is a Caller whose large responses can delay its others.
+type fetchLimiter interface {
+	// FetchBytes lowers the size of a fetch to what the link from a node carries promptly.
+	FetchBytes(to storage.NodeID, bytes int) int
+}
+
 // fetchAt fetches from the replica on another node, which waits for records for up to wait. flow is nil if the
 // replica is expected to have none yet.
 func (m *Manager) fetchAt(
@@ -98,6 +104,10 @@ func (m *Manager) fetchAt(
 	wait time.Duration,
 	flow *netaddr.Flow,
 ) (partition.Fetched, error) {
+	if limiter, ok := m.cfg.Caller.(fetchLimiter); ok {
+		req.MaxBytes = limiter.FetchBytes(node, req.MaxBytes)
+	}
+
 	body := encodeFetch(a, fetchCall{req, uint32(wait.Milliseconds())})
 	bulk := &netaddr.Bulk{Flow: flow, UsuallySmall: flow == nil}
 	response, err := m.call(netaddr.WithBulk(ctx, bulk), node, wire.MethodFetch, body, wait)

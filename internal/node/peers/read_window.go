@@ -19,6 +19,8 @@ import (
 const (
 	// minReadWindow is how many bytes may always be in flight from one peer.
 	minReadWindow = 256 << 10
+	// minFetch is the size below which FetchBytes does not lower a fetch. It is that of a usual one.
+	minFetch = 1 << 20
 	// readQueueDelay is about how long bulk responses may delay the others.
 	readQueueDelay = 250 * time.Millisecond
 	// overtakenAfter is how much later than a read a call must be sent for its response to show that the read's
@@ -40,6 +42,7 @@ type readWindow struct {
 	delivered float64   // the bytes of the responses until updated, of which the older ones count less
 	updated   time.Time
 	roundTrip time.Duration // of the fastest probe
+	fetch     int           // see FetchBytes
 	probeDue  bool          // see probeSoon
 }
 
@@ -75,6 +78,7 @@ func (n *Network) callInWindow(ctx context.Context, to raftlog.NodeID, call func
 	switch {
 	case isResponse(err):
 		bulk.Flow.Note(len(response)) // before the next read of the flow is admitted
+		w.noteSpeed(r, len(response))
 		w.complete(r)
 	case ctx.Err() != nil:
 		w.abandon(r)
@@ -83,6 +87,34 @@ func (n *Network) callInWindow(ctx context.Context, to raftlog.NodeID, call func
 		w.fail(r, err)
 	}
 	return response, err
+}
+
+// FetchBytes lowers the size of a fetch to what the link from a peer carries in about readQueueDelay. The window alone
+// would admit one of any size.
+func (n *Network) FetchBytes(to raftlog.NodeID, bytes int) int {
+	if bytes <= minFetch || !n.ordered.Load() || n.prober.route(to) == nil {
+		return bytes
+	}
+
+	w := n.windowOf(to)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return min(bytes, max(w.fetch, minFetch))
+}
+
+// noteSpeed derives the size of the next fetches from the response to a read, which has just arrived.
+func (w *readWindow) noteSpeed(r *read, bytes int) {
+	if bytes < minFetch/2 { // its time says little about the link's rate
+		return
+	}
+
+	w.change(func(now time.Time) {
+		onLink := max(now.Sub(r.sent)-w.roundTrip, time.Millisecond)
+		carried := float64(bytes) * readQueueDelay.Seconds() / onLink.Seconds()
+
+		// It at most doubles, because a link that is limited by a token bucket is fast at first.
+		w.fetch = int(min(carried, 2*float64(bytes)))
+	})
 }
 
 // isResponse reports whether a call that returned err was answered by its peer.

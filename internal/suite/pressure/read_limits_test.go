@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/virtual"
@@ -152,4 +153,32 @@ func TestAWatchWithABacklogStartsOnAVeryThinLink(t *testing.T) {
 			break
 		}
 	})
+}
+
+func TestFetchesGrowToTheirFullSizeOnAFastLink(t *testing.T) {
+	longtest.Skip(t)
+
+	for _, roundTrip := range []time.Duration{20 * time.Millisecond, 400 * time.Millisecond} {
+		t.Run(roundTrip.String(), func(t *testing.T) {
+			virtual.Test(t, func(t *testing.T) {
+				queue := &oneQueue{link: clock.Pacer{Rate: 1e12}}
+				queue.delay.Store(int64(roundTrip - 4*linkDelay))
+				c := startOn(t, queue)
+				c.fillBacklog(100, itemBytes)
+				time.Sleep(2 * time.Second) // for a probe, which measures the round trip
+
+				var sizes []int
+				for range 4 {
+					r, err := c.Current().NewReader(c.Ctx, stele.TopicPartition{Topic: backlog}, stele.FromStart())
+					require.NoError(t, err)
+					v, err := r.Fetch(c.Ctx, 4<<20)
+					require.NoError(t, err)
+					sizes = append(sizes, len(v.Bytes()))
+					r.Close()
+				}
+				t.Log("the sizes:", sizes)
+				assert.Greater(t, sizes[len(sizes)-1], 4<<20-2*itemBytes)
+			})
+		})
+	}
 }

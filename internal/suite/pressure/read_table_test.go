@@ -152,7 +152,7 @@ func TestEveryWayToCatchUpOnAThinLink(t *testing.T) {
 		use   int // the least percentage of the link
 	}{
 		{"readers", partitionReaders(1_000_000, 1<<20), networkKinds, 80},
-		{"large fetches", partitionReaders(itemBytes, 3<<20), []networkKind{tcp}, 80}, // in a single queue, one from each member takes 2 s
+		{"large fetches", partitionReaders(itemBytes, 4<<20), networkKinds, 80},
 		{"groups", groups, networkKinds, 80},
 		{"queues", queues, networkKinds, 70}, // a worker drops a slow lease if another partition is much faster
 		{"lists", lists, networkKinds, 80},
