@@ -95,9 +95,10 @@ type rule struct {
 	active    int     // calls in progress
 	limited   int     // those of them that count against the limit
 
-	fastest time.Duration    // of the successful calls since the queues were drained; 0 if there is none
-	latest  time.Duration    // of the last successful call
-	recent  [2]time.Duration // of the last two calls, whether successful or late
+	fastest     time.Duration    // of the successful calls since the queues were drained; 0 if there is none
+	fastestEver time.Duration    // likewise, since the limit began
+	latest      time.Duration    // of the last successful call
+	recent      [2]time.Duration // of the last two calls, whether successful or late
 
 	started       time.Time // when the limit began
 	drained       time.Time // when the limit or the last round of a probe began
@@ -136,8 +137,9 @@ func (r *rule) holdBack(now time.Time) {
 
 	// Probes follow the time of day, so that all senders drain the queues that they share at once.
 	due := now.Truncate(probeInterval).Sub(r.drained) > r.typical
-	// A probe can only harm while the target is as high as it gets.
-	if due && spread*r.fastest < r.typical {
+	// A probe can only harm if the target must be as high as it gets. The last probe alone does not show that, because
+	// it may have met a checkpoint.
+	if due && spread*r.fastestEver < r.typical {
 		r.probing = probeRounds
 		r.drained = now
 	}
@@ -226,6 +228,9 @@ func (r *rule) succeeded(c call, now time.Time) {
 	if r.fastest == 0 || took < r.fastest {
 		r.fastest = took
 	}
+	if r.fastestEver == 0 || took < r.fastestEver {
+		r.fastestEver = took
+	}
 
 	switch {
 	case c.load > 0:
@@ -299,6 +304,7 @@ func (r *rule) start(now time.Time) {
 	r.probing = 0
 	r.excess = min(r.excess, 2*fewestLate)
 	r.fastest = 0
+	r.fastestEver = 0
 	r.started = now
 	r.drained = now
 	r.needed = now

@@ -120,6 +120,24 @@ func TestOneSlowCallInAProbeDoesNotRaiseTheTarget(t *testing.T) {
 	require.Less(t, r.target(call{timeout: timeout}), timeout/2)
 }
 
+func TestAProbeThatMeetsACheckpointIsNotTheLast(t *testing.T) {
+	const timeout = 2 * time.Second
+	r, now := inProbe(t, timeout)
+
+	for _, took := range []time.Duration{time.Millisecond, timeout / 4, timeout / 4} {
+		for r.probing > 0 {
+			c := r.begin(now, timeout)
+			now = now.Add(took)
+			r.end(c)
+			r.succeeded(c, now)
+		}
+
+		now = now.Add(2 * probeInterval)
+		r.holdBack(now)
+		require.Positive(t, r.probing, "after a probe that took %v", took)
+	}
+}
+
 func TestACallThatWaitsForAnotherDoesNotKeepAProbeGoing(t *testing.T) {
 	const timeout = 2 * time.Second
 	r, now := inProbe(t, timeout)
