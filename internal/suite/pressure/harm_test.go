@@ -147,7 +147,7 @@ func TestADeadlineThatSomeCallsMissShedsNoOthers(t *testing.T) {
 
 			t.Logf("%.1f%% of the calls succeed within %v, and %.1f%% are shed", calls.share(success), timeout, calls.share(shed))
 			require.Zero(t, calls[shed].Load())
-			require.Greater(t, calls.share(success), 75.0, "the deadline is too tight for this test")
+			require.Greater(t, calls.share(success), 50.0, "the deadline is too tight for this test") // a limit may start below that
 			require.Less(t, calls.share(success), 100.0, "the deadline is too long for this test")
 		})
 	})
