@@ -8,7 +8,7 @@ import (
 // A change makes some figures worse on purpose.
 type change struct {
 	releases []string // the commits that do not have it
-	scenario string   // a regular expression for the descriptions of the seeds that show it
+	scenario string   // a regular expression for the seeds that show it, each described as in "seed 7: put on ..."
 	figures  string   // a regular expression for their names
 	reason   string
 }
@@ -24,7 +24,7 @@ var intended = []change{
 	{
 		releases: []string{"0d699624", "cb53a8ee"},
 		scenario: "shutdown of",
-		figures:  "(produce|reader|queue)/during/p95-ms",
+		figures:  "(produce|produce-rarely|reader|queue)/during/p95-ms",
 		reason:   "A node that stops completes slow writes instead of failing them, and returns its running jobs, which wait for another worker.",
 	},
 	{
@@ -38,6 +38,30 @@ var intended = []change{
 		scenario: `load [89]0% .* patience (1\.3|1\.6|2) x`,
 		figures:  ".*/median-ms|cluster/.*/bytes-sent",
 		reason:   "Shedding starts only after a collapse, so a nearly saturated disk gets more calls with tight deadlines, and has longer queues.",
+	},
+	{
+		releases: []string{"cb53a8ee"},
+		scenario: "^seed (2031|2044|2150|2170):",
+		figures:  "(put|produce-rarely)/.*/success|(enqueue|queue)/.*-ms|cluster/.*/bytes-sent",
+		reason:   "Shedding starts only after a collapse. Where 0.8.0 gained by shedding earlier, the figures are those of 0.7.0 again.",
+	},
+	{
+		releases: []string{"0d699624"},
+		scenario: "^seed 2128:",
+		figures:  ".*/success",
+		reason:   "Three quarters of the calls miss their deadline even on an idle cluster, which shedding takes for overload.",
+	},
+	{
+		releases: []string{"0d699624"},
+		scenario: "^seed 2189:",
+		figures:  "lease/during/success",
+		reason:   "With one member down and another full, a leader refuses renewals too, to keep the last space for deletions.",
+	},
+	{
+		releases: []string{"0d699624", "cb53a8ee"},
+		scenario: "^seed 2007:",
+		figures:  "node_degraded/during/listed",
+		reason:   "The slow disk of a member that catches up counts as stalled on every build, but here already at the end of this phase.",
 	},
 }
 

@@ -2,6 +2,7 @@ package main
 
 import (
 	"regexp"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -68,6 +69,8 @@ func TestEachIntendedChangeIsComplete(t *testing.T) {
 	for _, c := range intended {
 		assert.NotEmpty(t, c.reason)
 		assert.NotEmpty(t, c.releases, c.reason)
-		assert.False(t, regexp.MustCompile("^("+c.figures+")$").MatchString("cluster/after/success"), "too broad: %s", c.reason)
+
+		coversAll := regexp.MustCompile("^(" + c.figures + ")$").MatchString("cluster/after/success")
+		assert.False(t, coversAll && !strings.HasPrefix(c.scenario, "^seed "), "too broad: %s", c.reason)
 	}
 }

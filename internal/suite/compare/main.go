@@ -108,7 +108,7 @@ func (c comparison) try(seed uint64, verbose bool) (text string, passed bool) {
 
 		scenario = r.Scenario
 		*results = append(*results, r.Figures)
-		regressions, excused = splitIntended(intended, c.name, scenario, worse(release, tree))
+		regressions, excused = splitIntended(intended, c.name, fmt.Sprintf("seed %d: %s", seed, scenario), worse(release, tree))
 	}
 
 	var b strings.Builder
