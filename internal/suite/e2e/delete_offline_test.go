@@ -77,6 +77,12 @@ func (r *offlineRig) replaceDisk(i int) {
 	r.Kill(i)
 	r.Wipe(i)
 	r.Start(i)
+	r.awaitLeader()
+}
+
+// awaitLeader waits out an election of the metadata, during which a deletion may fail with the outcome Retry.
+func (r *offlineRig) awaitLeader() {
+	r.Eventually(func() bool { return r.node().Internals().Meta.Barrier(r.within(time.Minute)) == nil }, "the metadata has a leader")
 }
 
 func (r *offlineRig) force(i int) (*stele.Decommission, error) {
@@ -86,6 +92,7 @@ func (r *offlineRig) force(i int) (*stele.Decommission, error) {
 // requireWaits deletes the topic "t", which must keep its name.
 func (r *offlineRig) requireWaits() {
 	r.T.Helper()
+	r.awaitLeader()
 	require.ErrorIs(r.T, r.node().DeleteTopic(r.within(90*time.Second), "t"), stele.ErrOutcomeUnknown)
 }
 
