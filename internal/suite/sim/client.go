@@ -35,7 +35,7 @@ type proposal struct {
 type readCall struct {
 	r     *replica
 	boot  uint64
-	floor raftlog.Index // acknowledged before it began
+	floor raftlog.Index // committed before it began, which covers all that was acknowledged
 	at    raftlog.Index // confirmed, waits to be applied; 0: not yet
 	done  bool
 }
@@ -102,9 +102,9 @@ func (w *world) read(r *replica) {
 	if r.core == nil || r.n.pausedUntil > w.now {
 		return
 	}
-	w.reads = append(w.reads, readCall{r: r, boot: r.n.boot, floor: r.g.acked})
+	w.reads = append(w.reads, readCall{r: r, boot: r.n.boot, floor: r.g.committed})
 	id := raftlog.ReadID(len(w.reads))
-	w.trace.note(w.now, r.name, "reads", uint64(id), uint64(r.g.acked), 0, 0)
+	w.trace.note(w.now, r.name, "reads", uint64(id), uint64(r.g.committed), 0, 0)
 	w.result.Steps++
 	if w.opts.Mutant == MutantStaleRead && r.status.Role.IsLeader() {
 		w.readEvent(r, raftlog.ReadEvent{ID: id, Index: r.core.Status().Commit})
@@ -126,7 +126,7 @@ func (w *world) readEvent(r *replica, ev raftlog.ReadEvent) {
 			w.violate("R25", "%s: read %d fails without saying that it may be retried: %v", r.name, ev.ID, ev.Err)
 		}
 	case ev.Index < c.floor:
-		w.violate("R25", "%s: a read at %d is older than entry %d, acknowledged before it began", r.name, ev.Index, c.floor)
+		w.violate("R25", "%s: a read at %d is older than entry %d, committed before it began", r.name, ev.Index, c.floor)
 	default:
 		c.at = ev.Index
 		w.result.Reads++
@@ -216,7 +216,6 @@ func (w *world) acknowledge(r *replica, id raftlog.ProposalID, e raftlog.Entry) 
 	p.state = proposalAcked
 	r.placed = max(r.placed-p.bytes, 0)
 	w.result.Acked++
-	r.g.acked = max(r.g.acked, e.Index)
 }
 
 // lostCalls ends the calls of a process that crashed.

@@ -24,7 +24,8 @@
 // Nodes crash and lose power, pause, tick fast or slow, batch their effects or
 // not. In three runs of four they notice a disk that stalls or is full, and tell
 // their cores. The faults of a run are themselves drawn: some runs have many kinds,
-// some one, because faults that are always on hide one another.
+// some one, because faults that are always on hide one another. With Options.Splits,
+// deposed leaders keep one follower, whose reads they must not confirm (split.go).
 //
 // The checker (checks.go and history.go) keeps the history of every group
 // and states each property where it is checked, by its id: R1 to R14, R16 to

@@ -15,10 +15,12 @@ type faults struct {
 	olderError         float64 // per read of the partition log
 	transfer           bool
 	skew, lazy         bool
+	splits             bool
 
 	applyTime       int64
 	checkpointEvery int64
 	memberEvery     int64
+	replaceOnly     bool // changes add learners and replace voters, so the number of voters stays
 	trim            bool
 	stallTicks      int // a round that takes longer counts as stalled; 0: never
 	core            raftlog.CoreOptions
@@ -34,6 +36,11 @@ func (w *world) drawFaults() {
 	f.stallTicks = []int{0, 2, 5, 20}[w.seed%4]
 
 	if w.opts.Quiet {
+		return
+	}
+
+	if w.opts.Splits {
+		w.drawSplits()
 		return
 	}
 

@@ -23,7 +23,6 @@ type group struct {
 	committed raftlog.Index // known to be committed by anyone
 	hashes    []uint64      // of committed entries, by index
 	states    []uint64      // of the state machine, by index
-	acked     raftlog.Index // highest entry reported applied to its proposer
 }
 
 // termLeader identifies the leader of a term: a process, not just a replica.
@@ -54,7 +53,6 @@ func newGroup(w *world, index int) *group {
 		committed: 1,
 		hashes:    []uint64{0, 1},
 		states:    []uint64{0, 1},
-		acked:     1,
 	}
 	var conf raftlog.ConfState
 	for i := range w.opts.Voters {

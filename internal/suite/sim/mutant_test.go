@@ -20,6 +20,7 @@ type kill struct {
 	seeds  int
 
 	members bool
+	splits  bool
 }
 
 var killList = []kill{
@@ -51,6 +52,10 @@ var killList = []kill{
 	{mutant: MutantAnySnapshot, by: "R5 R6 R7 R15", ignore: "R3 R8 R20 R21 R22 R23 R24 R29", members: true, seeds: 20},
 	{mutant: MutantLateConf, by: "R11 R22", members: true, seeds: 600},
 	{mutant: MutantNotTold, by: "R20", members: true, seeds: 40},
+	{mutant: MutantReadOfFive, by: "R25", splits: true, seeds: 60},
+	{mutant: MutantReadOfLearner, by: "R25", splits: true, seeds: 60},
+	{mutant: MutantReadWhileJoint, by: "R25", splits: true, seeds: 60},
+	{mutant: MutantReadBeforeCommit, by: "R25", splits: true, seeds: 60},
 }
 
 // Property: L6, R1, R2, R3, R5, R6, R7, R8, R11, R14, R25
@@ -70,6 +75,9 @@ func TestMutantsAreFound(t *testing.T) {
 				opts := shape(seed, 20)
 				if k.members {
 					opts = program(seed, 10)
+				}
+				if k.splits {
+					opts = splits(seed, 20)
 				}
 				opts.Groups, opts.Mutant, opts.Ignore, opts.Storm = 2, k.mutant, strings.Fields(k.ignore), k.storm
 				v := run(t, seed, opts).Violation

@@ -1,6 +1,8 @@
 package sim
 
 import (
+	"slices"
+
 	"github.com/stelelog/stele/raftlog"
 	pb "go.etcd.io/raft/v3/raftpb"
 )
@@ -39,6 +41,45 @@ func (w *world) askEarly(r, to *replica) {
 	}
 	r.sends(m)
 	w.net.send(r, m)
+}
+
+// earlyResponse returns the response with which a mutant confirms the read request m on behalf of
+// core, or nil. Each of these mutants responds if just one condition for doing so is missing.
+func earlyResponse(mutant Mutant, core *raftlog.Core, m *pb.Message) *pb.Message {
+	if mutant == MutantNone || m.GetType() != pb.MsgReadIndex {
+		return nil
+	}
+	s := core.Status()
+	from := raftlog.ReplicaID(m.GetFrom())
+	if !s.Role.IsLeader() || raftlog.ReplicaID(m.GetTo()) != s.Replica || !inConf(s.Conf, from) {
+		return nil
+	}
+
+	var missing []Mutant
+	if len(s.Conf.Voters) > 3 {
+		missing = append(missing, MutantReadOfFive)
+	}
+	if !slices.Contains(s.Conf.Voters, from) {
+		missing = append(missing, MutantReadOfLearner)
+	}
+	if len(s.Conf.VotersOutgoing) > 0 {
+		missing = append(missing, MutantReadWhileJoint)
+	}
+	if s.Role != raftlog.RoleLeaderActive {
+		missing = append(missing, MutantReadBeforeCommit)
+	}
+	if !slices.Equal(missing, []Mutant{mutant}) {
+		return nil
+	}
+
+	return &pb.Message{
+		Type:    pb.MsgReadIndexResp.Enum(),
+		From:    m.To,
+		To:      m.From,
+		Term:    new(uint64(s.Term)),
+		Index:   new(uint64(s.Commit)),
+		Entries: m.GetEntries(),
+	}
 }
 
 // mutateSynced says up to where a core is told that its frames are durable.

@@ -18,6 +18,9 @@ type Options struct {
 	// Storm: leaders are cut off, disks stall and power fails, again and again
 	// and for moments only, so that crashes fall into elections.
 	Storm bool
+	// Splits: a leader is cut off at the moment of a commit, with at most one other node, and
+	// goes on leading while the rest elect another. See split.go.
+	Splits bool
 	// Quiet: no faults and no clients but those that a test makes itself.
 	Quiet bool
 }
@@ -92,6 +95,12 @@ const (
 	MutantAnySnapshot Mutant = "any snapshot"                  // a snapshot becomes the log, whatever the log has
 	MutantLateConf    Mutant = "snapshot of another index"     // a snapshot has the newest configuration instead of its own
 	MutantNotTold     Mutant = "removed and not told"          // nobody tells a replica that it is out
+
+	// A leader responds to a follower's read without a round of heartbeats, when it must not.
+	MutantReadOfFive       Mutant = "early read among five"        // it and the follower are no majority
+	MutantReadOfLearner    Mutant = "early read of a learner"      // the follower has no vote
+	MutantReadWhileJoint   Mutant = "early read while joint"       // the outgoing voters are ignored
+	MutantReadBeforeCommit Mutant = "early read before it commits" // it has not committed in its term
 )
 
 // Mutants are all of them.
@@ -101,5 +110,6 @@ func Mutants() []Mutant {
 		MutantCommitLost, MutantAppliedTwice, MutantEntrySkipped, MutantNoTruncation, MutantTailLost,
 		MutantStaleRead, MutantWiped, MutantTwoRounds, MutantReply,
 		MutantSameStint, MutantAnySnapshot, MutantLateConf, MutantNotTold,
+		MutantReadOfFive, MutantReadOfLearner, MutantReadWhileJoint, MutantReadBeforeCommit,
 	}
 }

@@ -64,7 +64,10 @@ func (w *world) newWish(g *group, conf raftlog.ConfState) *wish {
 	}
 	var ch raftlog.Change
 	switch p := w.rng.Float64(); {
-	case p < 0.35 || (len(conf.Learners) == 0 && p < 0.7):
+	case w.faults.replaceOnly && len(conf.Learners) > 0:
+		ch.Voters = one(conf.Learners)
+		ch.Remove = one(conf.Voters)
+	case w.faults.replaceOnly || p < 0.35 || (len(conf.Learners) == 0 && p < 0.7):
 		if id := w.newcomer(g); id != 0 {
 			ch.Learners = []raftlog.ReplicaID{id}
 		}

@@ -28,6 +28,7 @@ const (
 	inApply // the entries that were handed out are applied
 	inCrash // lose unsynced frames and restart
 	inCall  // a call by a scenario
+	inRead  // a linearizable read begins
 )
 
 // input is one thing that happens to a replica.
@@ -70,6 +71,7 @@ type facts struct {
 	confs                     []raftlog.ConfState // in force since the last turn ended; the last is current
 	hasEffects                bool
 	canSync, canApply         bool
+	readAt                    raftlog.Index // at which its last read was confirmed, or 0
 
 	// History, which survives crashes.
 	elected []logInTerm // each election that it won
@@ -102,6 +104,8 @@ type subject struct {
 	machine   *raftlog.AppliedState // not nil: the state machine survives crashes, like the metadata's
 	leading   raftlog.Term          // the last term that this process led
 	restarts  uint64
+	lastRead  raftlog.ReadID
+	mutant    Mutant
 }
 
 func newSubject(id raftlog.ReplicaID, sc scenario) *subject {
@@ -110,6 +114,7 @@ func newSubject(id raftlog.ReplicaID, sc scenario) *subject {
 		Log: storage.LogPosition{StartIndex: 1, StartTerm: 1, LastIndex: 1, LastTerm: 1},
 	}}
 	s.options = raftlog.CoreOptions{ElectionTicks: searchElectionTicks, HeartbeatTicks: 1, MaxMessageBytes: sc.messageBytes}
+	s.mutant = sc.mutant
 	if sc.durableMachine {
 		s.machine = &raftlog.AppliedState{Index: 1, Conf: sc.conf}
 	}
@@ -127,6 +132,9 @@ func (s *subject) take(kind inputKind, m *pb.Message, call func(*raftlog.Core)) 
 			raftlog.Term(m.GetTerm()) == s.term && raftlog.Index(m.GetIndex()) > s.written.last() {
 			return nil, fmt.Errorf("no replica fails: a host would halt the node that acknowledged entry %d", m.GetIndex())
 		}
+		if response := earlyResponse(s.mutant, s.core, m); response != nil {
+			return []*pb.Message{response}, nil
+		}
 		s.core.Step(proto.CloneOf(m))
 	case inTick:
 		s.core.Tick()
@@ -141,6 +149,10 @@ func (s *subject) take(kind inputKind, m *pb.Message, call func(*raftlog.Core)) 
 		err = s.restart()
 	case inCall:
 		call(s.core)
+	case inRead:
+		s.lastRead++
+		s.readAt = 0
+		s.core.Read(s.lastRead)
 	}
 	if err != nil {
 		return nil, err
@@ -175,6 +187,11 @@ func (s *subject) effects() ([]*pb.Message, error) {
 		s.written = s.written.with(e.Append.Frame.Entries)
 	}
 	s.unapplied = append(s.unapplied, e.Apply...)
+	for _, read := range e.Reads {
+		if read.ID == s.lastRead {
+			s.readAt = read.Index
+		}
+	}
 	now := s.core.Status()
 	s.term, s.role, s.confs = now.Term, now.Role, s.confs[len(s.confs)-1:]
 	if now.Role.IsLeader() && s.leading != now.Term {
@@ -257,9 +274,9 @@ func checkPair(a, b *facts) error {
 // checkCommit checks a turn in which a replica went from before to after. If it is
 // the first to commit an entry, the entry must be of the term that it led, and durable
 // on a quorum: on both, in a joint configuration.
-func checkCommit(before, after *facts, all [3]*local) error {
+func checkCommit(before, after *facts, all []*local) error {
 	log := after.committed()
-	if slices.ContainsFunc(all[:], func(l *local) bool { return len(l.committed()) >= len(log) }) {
+	if slices.ContainsFunc(all, func(l *local) bool { return len(l.committed()) >= len(log) }) {
 		return nil
 	}
 	if term := log.term(log.last()); !before.role.IsLeader() || term != before.term {

@@ -32,9 +32,13 @@ type scenario struct {
 	messageBytes   int          // 1 sends each entry alone
 	minTerm        raftlog.Term // the group must recover with a leader in this term or later
 	play           func(*script)
+	catches        Mutant // the search must find this mutant here
+	mutant         Mutant // in force
 }
 
 var threeVoters = raftlog.ConfState{Voters: ids{1, 2, 3}}
+
+var threeVotersAndLearner = raftlog.ConfState{Voters: ids{1, 2, 3}, Learners: ids{4}}
 
 var scenarios = []scenario{
 	{name: "split vote", conf: threeVoters, play: func(p *script) {
@@ -97,7 +101,7 @@ var scenarios = []scenario{
 	}},
 	{name: "reads and a stalled disk", conf: threeVoters, play: func(p *script) {
 		p.elect(1)
-		p.call(2, func(c *raftlog.Core) { c.Read(1) })
+		p.input(2, inRead)
 		p.call(1, func(c *raftlog.Core) { c.SetDisk(raftlog.DiskStalled) })
 		p.run(everything)
 		p.leads(2, 3)
@@ -123,6 +127,39 @@ var scenarios = []scenario{
 		p.change(1, raftlog.Change{Learners: ids{2}, Remove: ids{3}})
 		p.run(everything)
 		require.Equal(p.t, ids{1}, p.at.replicas[1].conf().Voters)
+	}},
+	// The follower's request and the response stay in flight while the follower elects another leader.
+	{name: "read during a transfer", conf: threeVoters, play: func(p *script) {
+		p.elect(1)
+		p.input(2, inRead)
+		p.call(1, func(c *raftlog.Core) { require.NoError(p.t, c.Transfer(3)) })
+		p.run(func(m *pb.Message) bool { return m.GetTo() != 1 })
+		p.leads(3, 3)
+		p.run(everything)
+	}},
+	{name: "deposed with one of five", conf: raftlog.ConfState{Voters: ids{1, 2, 3, 4, 5}}, catches: MutantReadOfFive, play: func(p *script) {
+		p.elect(1)
+		p.replaceLeader(3, 4, 5)
+	}},
+	{name: "deposed with a learner", conf: threeVotersAndLearner, catches: MutantReadOfLearner, play: func(p *script) {
+		p.elect(1)
+		p.replaceLeader(2, 3)
+	}},
+	// Replicas 1 and 4 are a majority of the incoming voters. The others do not know that the
+	// change is committed, so they elect and commit as a majority of the outgoing voters.
+	{name: "deposed while joint", conf: threeVotersAndLearner, catches: MutantReadWhileJoint, play: func(p *script) {
+		p.elect(1)
+		p.change(1, raftlog.Change{Voters: ids{4}, Remove: ids{3}})
+		p.run(func(m *pb.Message) bool { return m.GetTo() == 4 || m.GetCommit() < 3 })
+		require.Equal(p.t, ids{1, 2, 3}, p.at.replicas[0].conf().VotersOutgoing)
+		p.replaceLeader(2, 3)
+	}},
+	{name: "commit unknown to the next leader", conf: threeVoters, catches: MutantReadBeforeCommit, play: func(p *script) {
+		p.elect(1)
+		p.propose(1, "a")
+		p.run(func(m *pb.Message) bool { return m.GetCommit() < 3 })
+		require.Equal(p.t, raftlog.Index(3), p.at.committed())
+		p.replaceLeader(2, 3)
 	}},
 }
 
@@ -192,6 +229,20 @@ func (p *script) elect(r uint8) {
 	p.begin()
 }
 
+// replaceLeader makes r the leader of term 3 with the votes of the given replicas, and begins the
+// search at its campaign. The remaining replicas notice nothing.
+func (p *script) replaceLeader(r uint8, voters ...uint8) {
+	for _, voter := range voters {
+		p.tick(voter) // it forgets its leader
+	}
+	p.lose(everything)
+
+	p.begin()
+	p.tick(r)
+	p.run(func(m *pb.Message) bool { return uint8(m.GetTo()) == r || slices.Contains(voters, uint8(m.GetTo())) })
+	p.leads(r, 3)
+}
+
 func (p *script) leads(r uint8, term raftlog.Term) {
 	p.t.Helper()
 	l := p.at.replicas[r-1]
@@ -219,6 +270,9 @@ func (sc scenario) search(t *testing.T, b bound) (s *search, starts int) {
 	p.begin()
 	sc.play(p)
 	starts = len(p.starts)
+	if len(start.members()) > 3 {
+		b.depth = max(1, b.depth-1) // each state has many more moves
+	}
 	s.explore(p.starts, b, sc.minTerm)
 	return s, starts
 }
@@ -237,4 +291,19 @@ func TestSearch(t *testing.T) {
 		})
 	}
 	t.Logf("%d states within %d moves and %d faults of %d starting states", states, b.depth, b.faults, starts)
+}
+
+// Property: L6, R25
+func TestSearchFindsStaleReads(t *testing.T) {
+	for _, sc := range scenarios {
+		if sc.catches == MutantNone {
+			continue
+		}
+		t.Run(string(sc.catches), func(t *testing.T) {
+			sc.mutant = sc.catches
+			s, _ := sc.search(t, bound{depth: 1})
+			require.ErrorIs(t, s.violation, errStaleRead)
+			t.Log(s.violation)
+		})
+	}
 }

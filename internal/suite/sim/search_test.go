@@ -17,7 +17,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// This file is a breadth-first search over the states of three real raftlog.Cores.
+// This file is a breadth-first search over the states of three to five real raftlog.Cores.
 //
 // A move gives one input to one replica: a message in flight, a tick, a finished sync,
 // finished application, or a crash. The replica then does one of three things: it
@@ -44,12 +44,32 @@ type edge struct {
 	sent []uint16
 }
 
+// maxReplicas is the size of the largest group that can be searched.
+const maxReplicas = 5
+
 // state is a state of the group.
 type state struct {
-	replicas [3]*local
-	network  string // sorted ids of the messages in flight, as runes
-	open     int    // 1 + the replica whose turn has not ended, or 0
-	faults   int    // crashes and duplicated messages so far
+	replicas [maxReplicas]*local        // nil beyond the size of the group
+	floors   [maxReplicas]raftlog.Index // what was committed when each replica's last read began
+	network  string                     // sorted ids of the messages in flight, as runes
+	open     int                        // 1 + the replica whose turn has not ended, or 0
+	faults   int                        // crashes and duplicated messages so far
+}
+
+// members returns the states of the replicas that exist.
+func (st *state) members() []*local {
+	if n := slices.Index(st.replicas[:], nil); n >= 0 {
+		return st.replicas[:n]
+	}
+	return st.replicas[:]
+}
+
+// committed returns the highest index that any replica has known to be committed.
+func (st *state) committed() (index raftlog.Index) {
+	for _, l := range st.members() {
+		index = max(index, l.committed().last())
+	}
+	return index
 }
 
 type ending uint8
@@ -75,7 +95,7 @@ type visit struct {
 }
 
 type search struct {
-	subjects   [3]*subject
+	subjects   [maxReplicas]*subject
 	locals     map[uint64]*local
 	messages   []*pb.Message
 	messageIDs map[uint64]uint16
@@ -93,7 +113,7 @@ func newSearch(sc scenario) (*search, state) {
 		seed: maphash.MakeSeed(), seen: map[uint64]struct{}{}, recovered: map[uint64]struct{}{},
 	}
 	var start state
-	for r := range s.subjects {
+	for r := range raftconf.Everyone(sc.conf) {
 		s.subjects[r] = newSubject(raftlog.ReplicaID(r+1), sc)
 		_, err := s.subjects[r].take(inCrash, nil, nil)
 		s.fail(err)
@@ -172,14 +192,21 @@ func (s *search) step(st state, r int, in input) state {
 	before := st.replicas[r]
 	e := s.transition(r, before, in)
 	if in.kind == inEffects {
-		s.fail(checkCommit(&before.facts, &e.to.facts, st.replicas))
+		s.fail(checkCommit(&before.facts, &e.to.facts, st.members()))
 	}
+	if in.kind == inRead {
+		st.floors[r] = st.committed()
+	}
+	if at := e.to.readAt; at != 0 && at < st.floors[r] {
+		s.fail(fmt.Errorf("%w: replica %d reads at %d, but %d was committed before", errStaleRead, r+1, at, st.floors[r]))
+	}
+
 	st.replicas[r], st.open = e.to, 0
 	if in.kind != inEffects && e.to.hasEffects {
 		st.open = r + 1
 	}
 	if !e.to.sameHistory(&before.facts) {
-		for _, other := range st.replicas {
+		for _, other := range st.members() {
 			s.fail(checkPair(&e.to.facts, &other.facts))
 			s.fail(checkPair(&other.facts, &e.to.facts))
 		}
@@ -244,7 +271,7 @@ func (s *search) moves(all []move, st state, maxFaults int) []move {
 		m.duplicate = true
 		add(m, st.faults < maxFaults)
 	}
-	for r, l := range st.replicas {
+	for r, l := range st.members() {
 		for kind, possible := range [...]bool{
 			inEffects: l.hasEffects, inTick: true, inSync: l.canSync, inApply: l.canApply, inCrash: st.faults < maxFaults,
 		} {
@@ -265,7 +292,7 @@ func (s *search) add(set map[uint64]struct{}, st state) bool {
 type bound struct {
 	depth    int // moves from a starting state
 	faults   int // crashes and duplicated messages among them
-	recovery int // depth up to which recovery is checked
+	recovery int // depth up to which reads and recovery are checked
 }
 
 // explore visits every state within b of the given ones, until it finds a violation.
@@ -277,6 +304,9 @@ func (s *search) explore(level []*visit, b bound, minTerm raftlog.Term) {
 		var next []*visit
 		for _, v := range level {
 			if depth <= b.recovery {
+				if s.checkReads(v); s.violation != nil {
+					return
+				}
 				s.checkRecovery(v.state, minTerm)
 				if s.violation != nil {
 					s.violation, s.at = fmt.Errorf("after the faults ended: %w", s.violation), v
@@ -308,7 +338,7 @@ func (s *search) explore(level []*visit, b bound, minTerm raftlog.Term) {
 // nextFair returns the next move of a schedule without faults or ticks that delivers
 // the messages for which pass returns true.
 func (s *search) nextFair(st state, pass func(*pb.Message) bool) (move, bool) {
-	for r, l := range st.replicas {
+	for r, l := range st.members() {
 		if in, ok := l.pending(); ok && (st.open == 0 || st.open == r+1) {
 			return move{replica: uint8(r), in: in, then: endTurn}, true
 		}
@@ -325,6 +355,40 @@ func (s *search) nextFair(st state, pass func(*pb.Message) bool) (move, bool) {
 
 func everything(*pb.Message) bool { return true }
 
+var errStaleRead = errors.New("linearizable reads")
+
+// checkReads lets each replica in turn begin a read in the state of v, and delivers only what
+// can confirm a read. Any other message might bring a deposed or new leader up to date.
+func (s *search) checkReads(v *visit) {
+	for r := range v.members() {
+		at := v
+		play := func(m move) { at = &visit{s.play(at.state, m), at, m} }
+
+		if at.open != 0 {
+			play(move{replica: uint8(at.open - 1), in: input{kind: inEffects}, then: endTurn})
+		}
+		play(move{replica: uint8(r), in: input{kind: inRead}, then: endTurn})
+		for m, ok := s.nextFair(at.state, confirmsRead); ok && s.violation == nil; m, ok = s.nextFair(at.state, confirmsRead) {
+			play(m)
+		}
+
+		if s.violation != nil {
+			s.at = at
+			return
+		}
+	}
+}
+
+func confirmsRead(m *pb.Message) bool {
+	switch m.GetType() {
+	case pb.MsgReadIndex, pb.MsgReadIndexResp:
+		return true
+	case pb.MsgHeartbeat, pb.MsgHeartbeatResp:
+		return len(m.GetContext()) > 0
+	}
+	return false
+}
+
 // checkRecovery runs a fair schedule from st, in which the replicas take turns to tick.
 func (s *search) checkRecovery(st state, minTerm raftlog.Term) {
 	const maxTicks = 60
@@ -338,7 +402,7 @@ func (s *search) checkRecovery(st state, minTerm raftlog.Term) {
 		if s.violation != nil || healthy(st, minTerm) {
 			return
 		}
-		st = s.play(st, move{replica: uint8(tick % 3), in: input{kind: inTick}, then: endTurn})
+		st = s.play(st, move{replica: uint8(tick % len(st.members())), in: input{kind: inTick}, then: endTurn})
 	}
 	s.fail(errors.New("recovery: no leader with all members up to date"))
 }
@@ -346,7 +410,7 @@ func (s *search) checkRecovery(st state, minTerm raftlog.Term) {
 // healthy reports whether there is a leader in minTerm or later, outside a joint
 // configuration, whose log all members have applied.
 func healthy(st state, minTerm raftlog.Term) bool {
-	return slices.ContainsFunc(st.replicas[:], func(l *local) bool {
+	return slices.ContainsFunc(st.members(), func(l *local) bool {
 		return l.role == raftlog.RoleLeaderActive && l.term >= minTerm && len(l.conf().VotersOutgoing) == 0 &&
 			!slices.ContainsFunc(raftconf.Everyone(l.conf()), func(id raftlog.ReplicaID) bool {
 				return st.replicas[id-1].applied != l.written || st.replicas[id-1].term != l.term
@@ -360,7 +424,7 @@ func (s *search) trace(v *visit) string {
 		return ""
 	}
 	m := v.move
-	what := [...]string{"effects", "", "tick", "sync", "apply", "crash", "call"}[m.in.kind]
+	what := [...]string{"effects", "", "tick", "sync", "apply", "crash", "call", "read"}[m.in.kind]
 	if m.in.kind == inMessage {
 		what = raft.DescribeMessage(s.messages[m.in.id], func([]byte) string { return "" })
 	}

@@ -87,3 +87,31 @@ func TestStorms(t *testing.T) {
 	}
 	t.Logf("%+v", sum)
 }
+
+// splits returns the options for a run whose leaders are cut off with one follower. Most begin
+// with three voters, and add and replace replicas.
+func splits(seed uint64, seconds int) Options {
+	opts := Options{Nodes: 5, Voters: 3, Seconds: seconds, Splits: true, Members: true}
+	if seed%4 == 0 {
+		opts.Voters = 5
+		opts.Members = false
+	}
+	return opts
+}
+
+// Property: R25
+func TestSplits(t *testing.T) {
+	n, virtual := span()
+	var sum Result
+	for seed := *from; seed < *from+uint64(n); seed++ {
+		res := run(t, seed, splits(seed, virtual))
+		if res.Violation != nil {
+			t.Fatalf("go test -tags integration ./internal/suite/sim -run TestSplits -sim.from=%d -sim.seeds=1 -sim.seconds=%d\n%v", seed, virtual, res.Violation)
+		}
+		sum.Elections += res.Elections
+		sum.Changes += res.Changes
+		sum.Reads += res.Reads
+	}
+	t.Logf("%+v", sum)
+	require.NotZero(t, sum.Reads)
+}

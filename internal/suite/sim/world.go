@@ -33,6 +33,7 @@ type world struct {
 	groups []*group
 	net    network
 	faults faults
+	split  split
 	props  []proposal // by id-1
 	reads  []readCall // by id-1
 
@@ -152,7 +153,9 @@ func (w *world) handle(e event) {
 
 	switch e.kind {
 	case evTick:
-		w.tick(n)
+		if !w.split.holds(n) {
+			w.tick(n)
+		}
 		w.after(n.tick, e)
 	case evDisk:
 		w.synced(n)
@@ -207,6 +210,10 @@ func (w *world) deliver(n *node, e event) {
 	}
 	w.trace.note(w.now, r.name, "gets "+m.GetType().String(), m.GetFrom(), m.GetTerm(), m.GetIndex(), uint64(len(m.GetEntries())))
 	w.result.Steps++
+	if response := earlyResponse(w.opts.Mutant, r.core, m); response != nil {
+		w.net.send(r, response)
+		return
+	}
 	r.gets(m)
 	r.core.Step(m)
 	w.pump(r)
@@ -254,6 +261,7 @@ func (w *world) effects(r *replica) {
 	}
 
 	before := r.status
+	commitBefore := r.last.Commit
 	if fx.Status != nil {
 		r.status = *fx.Status
 	}
@@ -264,6 +272,9 @@ func (w *world) effects(r *replica) {
 	}
 	if fx.Status != nil {
 		r.changed(before)
+	}
+	if r.status.Role.IsLeader() && r.last.Commit > commitBefore {
+		w.splitAtCommit(r)
 	}
 
 	for _, m := range fx.Send {
@@ -333,7 +344,7 @@ func (w *world) settle() {
 func (w *world) heal() {
 	f := &w.faults
 	w.faults = faults{every: f.every, applyTime: 300 * microsecond, checkpointEvery: f.checkpointEvery, core: f.core}
-	w.net.healAll()
+	w.endSplit()
 	for _, n := range w.nodes {
 		n.pausedUntil = 0
 		n.disk.stalledUntil = 0
