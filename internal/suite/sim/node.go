@@ -177,12 +177,17 @@ func (r *replica) confAt(i raftlog.Index) raftlog.ConfState {
 
 // position is a point in the partition log, which begins behind start.
 func (r *replica) position(start, last raftlog.Index) storage.LogPosition {
+	terms := &r.durable
+	if last > terms.last() {
+		terms = &r.said // a mutant has applied entries that are not durable
+	}
+
 	return storage.LogPosition{
 		Reset:      r.reset,
 		StartIndex: start,
-		StartTerm:  r.durable.term(start),
+		StartTerm:  terms.term(start),
 		LastIndex:  last,
-		LastTerm:   r.durable.term(last),
+		LastTerm:   terms.term(last),
 	}
 }
 
