@@ -418,8 +418,7 @@ func (c *Core) Step(m *pb.Message) {
 	if c.contradictsUnjournaled(m) {
 		return
 	}
-	if m.GetType() == pb.MsgReadIndex && !c.leaderActive() {
-		c.reads.postpone(m)
+	if m.GetType() == pb.MsgReadIndex && c.takeRead(m) {
 		return
 	}
 

@@ -116,6 +116,10 @@
 // all reads that arrived before it began. The next confirmation begins once the callers of those
 // reads have returned, so that callers who read again can share it.
 //
+// A leader and one follower are a quorum of up to three voters. The leader then responds to that
+// follower without a round of heartbeats, so the read takes one round trip instead of two. Learners,
+// larger groups and joint configurations need the heartbeats. routeRead gives the argument.
+//
 // Each attempt has a request ID that is unique across attempts, processes and replicas. A leader
 // holds requests until it has committed an entry in its term. Reads never rely on a leader lease.
 //

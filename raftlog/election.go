@@ -91,6 +91,8 @@ type contact struct {
 
 	hints  uint64 // of its last response to a heartbeat
 	waited int    // ticks for which it has been receptive and lacked entries, since match rose
+
+	readCommit Index // commit index in the last heartbeat that heartbeatForRead sent to it
 }
 
 func (k *contacts) reset() { k.peers = k.peers[:0] }

@@ -8,9 +8,9 @@ import (
 
 // ReadIndex waits until every entry acknowledged on any node before the call is applied
 // locally, and returns an index that covers them. A leader confirms its leadership with a
-// quorum; other replicas contact the leader. Concurrent calls share that exchange. The error
-// matches ErrRetry if no leader responds within a few election timeouts, or ctx.Err() if ctx ends
-// first.
+// quorum. Other replicas contact the leader, which does the same unless the two are a quorum.
+// Concurrent calls share that exchange. The error matches ErrRetry if no leader responds within a
+// few election timeouts, or ctx.Err() if ctx ends first.
 func (g *Group) ReadIndex(ctx context.Context) (Index, error) { return g.ReadIndexUntil(ctx, nil) }
 
 // ReadIndexUntil is like ReadIndex, but also gives up when stop, which may be nil, is closed. The

@@ -98,6 +98,11 @@ func (l *loop) send(g *Group, node NodeID, m *pb.Message) {
 			withhold = l.withholdAck(g, m)
 		case pb.MsgHeartbeat:
 			withhold = l.withholdHeartbeat(g, m)
+		case pb.MsgReadIndexResp:
+			// The read may wait for the commit index in a withheld heartbeat.
+			if w := g.loop.piggyback.find(ReplicaID(m.GetTo())); w != nil {
+				l.release(g, w, &w.heartbeat)
+			}
 		}
 	}
 

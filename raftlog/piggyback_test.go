@@ -76,6 +76,19 @@ func TestAppendsCarryCommitsAndReplaceHeartbeats(t *testing.T) {
 			require.Less(t, time.Since(began), promptly)
 		})
 
+		c.writeAll(1, func() {
+			g := c.groups[1]
+			unread := c.without(c.leader(g))[0]
+			require.True(t, c.lags(unread, g))
+			c.dropAppends(func(_, to raftlog.NodeID) bool { return to == unread.id })
+			defer c.dropAppends(nil)
+
+			began := time.Now()
+			_, err := unread.group(g).ReadIndex(t.Context())
+			require.NoError(t, err)
+			require.Less(t, time.Since(began), promptly, "a read needs no append to learn of a commit")
+		})
+
 		c.writeAll(1, nil)
 		virtual.Sleep(2*tick + promptly - writePause)
 		for _, g := range c.groups {

@@ -182,6 +182,32 @@ func TestPausedLeaderAnswersNoReads(t *testing.T) {
 	})
 }
 
+// A group that is only read goes to sleep now and then, even while its leader confirms a read.
+func TestRoundTripsOfReadsOnAFollower(t *testing.T) {
+	for voters, roundTrips := range map[int]time.Duration{3: 1, 5: 2} {
+		t.Run(fmt.Sprint(voters), func(t *testing.T) {
+			bubble(t, func(t *testing.T) {
+				const g = 2 // group 1 never sleeps
+				c := newCluster(t, 1, voters, g)
+				c.config = func(cfg *raftlog.Config) { cfg.Sleep = func() bool { return true } }
+				defer c.stopAll()
+				c.startAll()
+				c.mustPropose(g, "a")
+				c.settle(g)
+				follower := c.without(c.leader(g))[0]
+
+				for range 500 {
+					began := time.Now()
+					_, err := follower.group(g).ReadIndex(t.Context())
+					require.NoError(t, err)
+					require.Equal(t, roundTrips*2*c.net.latency, time.Since(began))
+					virtual.Sleep(130 * time.Microsecond) // so that the ticks meet each phase of a read
+				}
+			})
+		})
+	}
+}
+
 // ReadIndex returns only after its index is applied.
 //
 // Property: R25

@@ -303,7 +303,7 @@ func TestReadsOnAFollowerNeverWaitForAHeartbeat(t *testing.T) {
 		for range 1000 {
 			began := time.Now()
 			must(store.Get(r.ctx, "key"))
-			require.Less(t, time.Since(began), 10*time.Millisecond, "it takes two round trips")
+			require.Less(t, time.Since(began), 2*nearby, "it takes one round trip")
 			time.Sleep(130 * time.Microsecond) // so that the ticks meet each phase of a read
 		}
 	})
