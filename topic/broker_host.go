@@ -174,6 +174,7 @@ func (m *Manager) Internals() access.Topics {
 		DeleteGrace: m.cfg.DeleteGrace,
 		ServeStores: func(h ext.ReplicaHandler) { m.ext.stores.Store(&h) },
 
+		ServeOutputs:  func(f ext.Outputs) { m.ext.outputs.Store(&f) },
 		MeasureStores: func(s ext.StoreMeter) { m.mover.Stores.Store(&s) },
 
 		GiveToHost:      func(p interface{ Flush(context.Context) error }) { (*producer.Producer)(p.(*Producer)).GiveToHost() },

@@ -35,6 +35,7 @@ type extServers struct {
 	started    atomic.Bool            // a server has started since the last pass of supervise
 	advertised atomic.Pointer[string] // see access.Broker.Advertise
 	stores     atomic.Pointer[ext.ReplicaHandler]
+	outputs    atomic.Pointer[ext.Outputs]
 	brokerFlow netaddr.Flow // of the remote fetches of access.Broker
 
 	shortage.Mutex // guards the following, and starting a server

@@ -18,6 +18,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/access"
 	"github.com/stelelog/stele/topic/internal/access/archiving"
 	"github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/local"
 	"github.com/stelelog/stele/topic/internal/partition"
 	"github.com/stelelog/stele/topic/internal/producer/forward"
@@ -396,7 +397,7 @@ func (s *server) appendForwarded(ctx context.Context, r *replica, data []byte, t
 	call := partition.Waiter{Done: func(a partition.Ack) {
 		a.Err = s.m.reopen(r, a.Err)
 		end(a.Err)
-		to.Report(resultOf(a))
+		s.reportAppend(r, a, to)
 	}}
 	if to.WantsSync() {
 		call.Synced = func() { to.Report(forward.Result{State: forward.Synced}) }
@@ -404,6 +405,21 @@ func (s *server) appendForwarded(ctx context.Context, r *replica, data []byte, t
 	if err := r.part.AppendEncoded(data, call); err != nil {
 		call.Done(partition.Ack{Err: err})
 	}
+}
+
+// reportAppend reports the result of an append, with the outputs of a store if the caller wants them.
+func (s *server) reportAppend(r *replica, a partition.Ack, to forward.Reporter) {
+	outputs := s.m.ext.outputs.Load()
+	if a.Err != nil || !to.WantsOutputs() || outputs == nil {
+		to.Report(resultOf(a))
+		return
+	}
+
+	// This runs on the partition's applier, which must not wait for a store that reads the partition.
+	p := ext.Partition{Incarnation: r.Incarnation, Index: r.Partition}
+	go (*outputs)(p, a.Base, a.Count, func(all [][]byte) {
+		to.Report(forward.Result{State: forward.Applied, Base: a.Base, Outputs: all})
+	})
 }
 
 // reportRefusal reports why r rejects writes. That can need a linearizable read, which the

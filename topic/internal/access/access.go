@@ -49,6 +49,8 @@ type Topics struct {
 	// ServeStores registers the handler of requests to the library's built-in state machines, such
 	// as key-value stores (ext.Stores).
 	ServeStores func(ext.ReplicaHandler)
+	// ServeOutputs registers where the acknowledgements of forwarded commands get their results.
+	ServeOutputs func(ext.Outputs)
 	// MeasureStores registers where moves learn about the local copies of those.
 	MeasureStores func(ext.StoreMeter)
 	// ReadIndex waits until the local replica of a partition has applied everything that

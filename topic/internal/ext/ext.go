@@ -63,6 +63,10 @@ const Stores ID = 253
 // A ReplicaHandler answers a request to a local replica, which need not lead.
 type ReplicaHandler func(ctx context.Context, p Partition, request []byte) ([]byte, error)
 
+// Outputs passes to deliver what the local copy of a store has returned for count committed records from
+// base on, or for the first of them, or for none. It calls deliver once, and blocks only briefly.
+type Outputs func(p Partition, base storage.Offset, count int, deliver func([][]byte))
+
 const (
 	// MaxState bounds a machine's encoding, in bytes. Apply must refuse an object
 	// whose worst case would exceed it.

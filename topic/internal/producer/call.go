@@ -34,6 +34,7 @@ type call struct {
 	place  int           // index in batch.calls, or among all calls ever queued
 	cohort *cohort       // that counts its caller, or nil
 	led    bool          // its batch went to a local leader; valid if cohort is set
+	output []byte        // see Receipt.Output
 
 	// A synchronous call gets its result on ready, an asynchronous one through done.
 	ready chan result // buffered; nil until the call is first used synchronously
@@ -120,6 +121,7 @@ func (c *call) free() {
 	c.batched = 0
 	c.blocks = false
 	c.cohort = nil
+	c.output = nil
 	c.pool.pool.Put(c)
 }
 
@@ -153,6 +155,7 @@ type pendingBatch struct {
 	flight    *flight   // its share of a window; valid while inFlight
 	behind    bool      // when last sent, an earlier batch was in flight
 	synced    bool      // a leader has had it in its journal; only with AcksLeader
+	outputs   [][]byte  // of its first records, if the leader sent them with its acknowledgement
 
 	terms messageid.Terms // zero unless the records have message IDs
 

@@ -85,6 +85,14 @@ type Hold struct{ cohort *cohort }
 // Release ends the hold. It must be called at most once.
 func (h Hold) Release() { h.cohort.leave() }
 
+// A Receipt is what ProduceAndHold returns beside the offset.
+type Receipt struct {
+	Hold
+	// Output is what a store returned for the record, or nil if the leader has not sent that. See
+	// Producer.WantOutputsIf.
+	Output []byte
+}
+
 // ProduceAndHold is ProduceTo for one record, whose caller then waits for this node to apply it,
 // and may write again after that. The caller releases the Hold when it has finished waiting.
 //
@@ -95,7 +103,7 @@ func (p *Producer) ProduceAndHold(
 	topic string,
 	partition uint32,
 	r record.Record,
-) (_ storage.Offset, _ Hold, err error) {
+) (_ storage.Offset, _ Receipt, err error) {
 	c := p.calls.getOne(r)
 
 	if p.env.Trace != nil {
@@ -106,14 +114,14 @@ func (p *Producer) ProduceAndHold(
 
 	q, err := p.prepareTo(ctx, topic, partition, c.records)
 	if err != nil {
-		return record.NoOffset, Hold{}, request.Explain(ctx, err, "produce to %s/%d", topic, partition)
+		return record.NoOffset, Receipt{}, request.Explain(ctx, err, "produce to %s/%d", topic, partition)
 	}
 
 	_, c.size = fitting(c.records, q.limit())
-	e, hold, led := p.sendAndHold(ctx, q, c)
+	e, receipt, led := p.sendAndHold(ctx, q, c)
 	if e.err != nil || !led {
-		hold.Release()
-		hold = Hold{}
+		receipt.Release()
+		receipt.Hold = Hold{}
 	}
-	return e.base, hold, e.err
+	return e.base, receipt, e.err
 }

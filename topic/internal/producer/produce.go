@@ -406,18 +406,18 @@ func (p *Producer) send(ctx context.Context, q *queue, c *call) (storage.Offset,
 		return record.NoOffset, request.Wrap(fmt.Sprintf("records for %v", q.at()), err)
 	}
 
-	e, hold, _ := p.sendAndHold(ctx, q, c)
-	hold.Release()
+	e, receipt, _ := p.sendAndHold(ctx, q, c)
+	receipt.Release()
 	p.finishAdmitted(&admitted, e.err)
 	return e.base, e.err
 }
 
 // sendAndHold is like send, but leaves the caller in its cohort, and never sheds the call. led reports whether
 // the leader was local.
-func (p *Producer) sendAndHold(ctx context.Context, q *queue, c *call) (e result, hold Hold, led bool) {
+func (p *Producer) sendAndHold(ctx context.Context, q *queue, c *call) (e result, receipt Receipt, led bool) {
 	c.blocks = true
 	if err := p.begin(ctx, q, c); err != nil {
-		return result{record.NoOffset, err}, Hold{}, false
+		return result{record.NoOffset, err}, Receipt{}, false
 	}
 
 	select {
@@ -428,10 +428,10 @@ func (p *Producer) sendAndHold(ctx context.Context, q *queue, c *call) (e result
 	}
 	q.noteResult(ctx, c, e.err)
 
-	hold = Hold{c.cohort}
+	receipt = Receipt{Hold{c.cohort}, c.output}
 	led = c.led
 	c.free()
-	return e, hold, led
+	return e, receipt, led
 }
 
 // position returns where record i of a call at base is, as reported to the caller.

@@ -108,6 +108,8 @@ type Producer struct {
 	calls    callPool
 	limiter  *overload.Limiter // of all its blocking calls; may be nil
 
+	wantsOutputs func() bool // see WantOutputsIf; may be nil
+
 	forwards atomic.Bool  // all nodes understand forward requests
 	ofHost   atomic.Bool  // see GiveToHost
 	advanced atomic.Int64 // time of the last success of any queue, in Unix nanoseconds

@@ -578,12 +578,15 @@ func (b *pendingBatch) end(out []completion, base storage.Offset, err error) []c
 	}
 
 	out = slices.Grow(out, len(b.calls)+len(b.after))
+	first := base
 	for i, c := range b.calls {
 		if c != nil {
 			c.state = callEnded
 			e := result{base: base, err: err}
 			if err != nil {
 				e.base = record.NoOffset
+			} else if index := int(base - first); index < len(b.outputs) {
+				c.output = b.outputs[index]
 			}
 			out = append(out, completion{c, e})
 		}

@@ -129,6 +129,8 @@ type link struct {
 	node storage.NodeID
 	last atomic.Uint64 // id of the latest request, until it has a response
 
+	refusedOutputs atomic.Pointer[time.Time] // when the node last refused a request for outputs
+
 	window *window
 
 	mu struct {
@@ -270,6 +272,8 @@ type exchange struct {
 	attempts  []attempt
 	cancel    context.CancelCauseFunc
 
+	wantsOutputs bool // its request has forward.Request.WantOutputs
+
 	mu      sync.Mutex
 	began   time.Time
 	open    int // attempts not finished
@@ -285,6 +289,8 @@ func (k *link) newExchange(attempts []attempt) *exchange {
 		after:    k.last.Swap(id),
 		attempts: attempts,
 		open:     len(attempts),
+
+		wantsOutputs: k.wantsOutputs(),
 	}
 }
 
@@ -322,16 +328,9 @@ func (x *exchange) begin() (context.Context, []byte) {
 	p := x.link.p
 	env := x.link.p.env
 	ctx := p.lifetime
-	r := forward.Request{
-		ID:          x.id,
-		After:       x.after,
-		ReportSyncs: p.cfg.Acks == record.AcksLeader,
-		Batches:     make([]forward.Batch, len(x.attempts)),
-	}
 
 	for i := range x.attempts {
 		a := &x.attempts[i]
-		r.Batches[i] = forward.Batch{Address: a.queue.Address, Term: a.term, Data: a.data}
 		var values context.Context
 		values, a.endTrace = env.Trace.Begin(a.batch.values, a.queue.operation(request.OpForward, a.batch, x.link.node))
 		if i == 0 && env.Trace != nil {
@@ -352,7 +351,23 @@ func (x *exchange) begin() (context.Context, []byte) {
 		x.timer = env.Clock.AfterFunc(watchInterval, x.watchSoon)
 		x.mu.Unlock()
 	}
-	return ctx, r.Encode()
+	return ctx, x.encode()
+}
+
+// encode returns the forward request. No attempt may be finished.
+func (x *exchange) encode() []byte {
+	r := forward.Request{
+		ID:          x.id,
+		After:       x.after,
+		ReportSyncs: x.link.p.cfg.Acks == record.AcksLeader,
+		WantOutputs: x.wantsOutputs,
+		Batches:     make([]forward.Batch, len(x.attempts)),
+	}
+	for i := range x.attempts {
+		a := &x.attempts[i]
+		r.Batches[i] = forward.Batch{Address: a.queue.Address, Term: a.term, Data: a.data}
+	}
+	return r.Encode()
 }
 
 // call makes one call and passes its results to the queues.
@@ -360,6 +375,12 @@ func (x *exchange) call(ctx context.Context, method string, request []byte) erro
 	env := x.link.p.env
 	env.Stats.ForwardCalls.Add(1)
 	response, err := env.Router.Call(ctx, x.link.node, method, request)
+	if method == forward.MethodForward && x.wantsOutputs && mayBeOlderRelease(err) {
+		x.link.refusedOutputs.Store(new(env.Clock.Now()))
+		x.wantsOutputs = false
+		return x.call(ctx, method, x.encode()) // a refused request has had no effect
+	}
+
 	x.link.last.CompareAndSwap(x.id, 0)
 	if err != nil {
 		return err
@@ -375,7 +396,8 @@ func (x *exchange) call(ctx context.Context, method string, request []byte) erro
 		case a.finished:
 		case r.State == forward.Synced:
 			a.queue.synced(a.batch)
-		case r.State == forward.Committed:
+		case r.State == forward.Committed, r.State == forward.Applied:
+			a.batch.outputs = r.Outputs // the attempt owns the batch until it completes
 			x.finish(a, r.Base, nil)
 		default:
 			x.finish(a, 0, decodeFailure(r.Error))

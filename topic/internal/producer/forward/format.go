@@ -19,7 +19,7 @@ import (
 
 // Fixed integers are little-endian; uv is an unsigned varint.
 //
-//	topic.forward  version 1 | id 8 | after 8 | report syncs 1 | n uv
+//	topic.forward  version 1 | id 8 | after 8 | flags 1 | n uv
 //	               n * (incarnation 16 | partition uv | term uv | length uv)
 //	               n * batch
 //	topic.collect  version 1 | id 8
@@ -29,6 +29,9 @@ import (
 //	0 committed    base offset uv
 //	1 synced       none
 //	2 failed       length uv | error, as in a response to topic.produce
+//	3 applied      base offset uv | n uv | n * (length uv | output)
+//
+// Flag 1 asks for state 1, and flag 2 allows state 3. Releases up to 0.8.0 refuse a request with flag 2.
 const (
 	MethodForward = "topic.forward"
 	MethodCollect = "topic.collect"
@@ -37,8 +40,13 @@ const (
 	MaxBatches = 1024
 	// BatchOverhead bounds the bytes that a request adds to each batch.
 	BatchOverhead = 36
+	// maxOutputBytes bounds the encoded outputs in a response.
+	maxOutputBytes = 64 << 10
 
 	version = 1
+
+	flagSyncs   = 1
+	flagOutputs = 2
 )
 
 var (
@@ -51,6 +59,7 @@ type Request struct {
 	ID          uint64 // random
 	After       uint64 // ID of a request to be submitted before this one, or 0
 	ReportSyncs bool   // the caller wants Synced results
+	WantOutputs bool   // the records are commands of a store, and the caller accepts Applied results
 	Batches     []Batch
 }
 
@@ -66,10 +75,7 @@ func (r *Request) Encode() []byte {
 	head := append(make([]byte, 0, (1+len(r.Batches))*BatchOverhead), version)
 	head = binary.LittleEndian.AppendUint64(head, r.ID)
 	head = binary.LittleEndian.AppendUint64(head, r.After)
-	head = append(head, 0)
-	if r.ReportSyncs {
-		head[len(head)-1] = 1
-	}
+	head = append(head, r.flags())
 	head = binary.AppendUvarint(head, uint64(len(r.Batches)))
 
 	parts := make([][]byte, 1+len(r.Batches))
@@ -84,11 +90,29 @@ func (r *Request) Encode() []byte {
 	return bytes.Join(parts, nil) // unlike make, it does not clear the memory first
 }
 
+func (r *Request) flags() (flags byte) {
+	if r.ReportSyncs {
+		flags |= flagSyncs
+	}
+	if r.WantOutputs {
+		flags |= flagOutputs
+	}
+	return flags
+}
+
 // DecodeRequest returns a request whose batches alias data.
 func DecodeRequest(data []byte) (Request, error) {
 	d := codec.NewDecoder(data, errRequest)
 	d.Version(version)
-	r := Request{ID: d.Fixed64(), After: d.Fixed64(), ReportSyncs: d.Bool()}
+	r := Request{ID: d.Fixed64(), After: d.Fixed64()}
+
+	flags := d.Byte()
+	r.ReportSyncs = flags&flagSyncs != 0
+	r.WantOutputs = flags&flagOutputs != 0
+	if flags != r.flags() {
+		d.Failf("flags %d", flags)
+	}
+
 	r.Batches = make([]Batch, d.CountMax(MaxBatches, len(storage.Incarnation{})))
 	if len(r.Batches) == 0 {
 		d.Failf("no batches")
@@ -126,14 +150,30 @@ const (
 	Committed State = iota
 	Synced          // in the leader's journal; the only state that is not final
 	Failed
+	Applied // committed, with the outputs that the leader's copy of the store could give
 )
 
 // A Result reports the state of one batch.
 type Result struct {
 	Index int // in the request
 	State State
-	Base  storage.Offset // if Committed
+	Base  storage.Offset // if Committed or Applied
 	Error []byte         // if Failed
+
+	// Outputs has what the store returned for the first records, if Applied. It may be shorter than the batch.
+	Outputs [][]byte
+}
+
+// fitOutputs returns the first outputs, as many as can be encoded in room bytes, and the room that is left.
+func fitOutputs(outputs [][]byte, room int) (_ [][]byte, left int) {
+	for i, output := range outputs {
+		size := binary.MaxVarintLen16 + len(output)
+		if size > room {
+			return outputs[:i], room
+		}
+		room -= size
+	}
+	return outputs, room
 }
 
 func encodeResults(results []Result) []byte {
@@ -146,12 +186,18 @@ func encodeResults(results []Result) []byte {
 			b = binary.AppendUvarint(b, uint64(r.Base))
 		case Failed:
 			b = append(binary.AppendUvarint(b, uint64(len(r.Error))), r.Error...)
+		case Applied:
+			b = codec.AppendUvarints(b, uint64(r.Base), uint64(len(r.Outputs)))
+			for _, output := range r.Outputs {
+				b = codec.AppendBytes(b, output)
+			}
 		}
 	}
 	return b
 }
 
-// DecodeResults decodes a response to a request of n batches. Its errors have the outcome Unknown.
+// DecodeResults decodes a response to a request of n batches. The results alias data. Its errors have
+// the outcome Unknown.
 func DecodeResults(data []byte, n int) ([]Result, error) {
 	d := codec.NewDecoder(data, errResponse)
 	d.Version(version)
@@ -170,6 +216,12 @@ func DecodeResults(data []byte, n int) ([]Result, error) {
 		case Synced:
 		case Failed:
 			r.Error = d.Take(d.Uvarint())
+		case Applied:
+			r.Base = storage.Offset(d.UvarintMax(math.MaxInt64))
+			r.Outputs = make([][]byte, d.CountMax(maxOutputBytes, 1))
+			for k := range r.Outputs {
+				r.Outputs[k] = d.Take(d.Uvarint())
+			}
 		default:
 			d.Failf("state %d", r.State)
 		}

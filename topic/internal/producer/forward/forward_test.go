@@ -29,6 +29,30 @@ func sampleResults() []byte {
 	return encodeResults([]Result{{Index: 1, State: Synced}, {Index: 1, Base: 258}, {State: Failed, Error: []byte("no")}})
 }
 
+func sampleRequestForOutputs() []byte {
+	r := Request{ID: 2, WantOutputs: true, Batches: []Batch{{Data: []byte("a")}, {Data: []byte("b")}, {Data: []byte("c")}}}
+	return r.Encode()
+}
+
+func sampleOutputs() []byte {
+	return encodeResults([]Result{{State: Applied, Base: 258, Outputs: [][]byte{[]byte("ab"), nil}}, {Index: 1, State: Applied, Base: 3}})
+}
+
+func TestFormatOfOutputs(t *testing.T) {
+	want, err := os.ReadFile("testdata/outputs-v1.hex")
+	require.NoError(t, err)
+	require.Equal(t, string(want), fmt.Sprintf("%x\n%x\n", sampleRequestForOutputs(), sampleOutputs()))
+
+	results, err := DecodeResults(sampleOutputs(), 2)
+	require.NoError(t, err)
+	require.Equal(t, [][]byte{[]byte("ab"), {}}, results[0].Outputs, "an empty output is not nil")
+
+	unknownFlag := sampleRequestForOutputs()
+	unknownFlag[17] |= 4
+	_, err = DecodeRequest(unknownFlag)
+	require.ErrorIs(t, err, raftlog.ErrRefused)
+}
+
 func TestFormat(t *testing.T) {
 	want, err := os.ReadFile("testdata/forward-v1.hex")
 	require.NoError(t, err)
@@ -43,6 +67,8 @@ func FuzzFormat(f *testing.F) {
 	for _, seed := range [][]byte{sampleRequest(2, 1), sampleRequest(2, 1)[:59], EncodeCollect(2), sampleResults(), nil} {
 		f.Add(seed)
 	}
+	f.Add(sampleRequestForOutputs())
+	f.Add(sampleOutputs())
 	f.Fuzz(func(t *testing.T, data []byte) {
 		if r, err := DecodeRequest(data); err == nil {
 			require.Equal(t, data, r.Encode())
@@ -87,6 +113,28 @@ func TestSlowBatchIsCollectedLater(t *testing.T) {
 			require.Equal(t, encodeResults([]Result{r}), response)
 		}
 		require.Empty(t, s.parked)
+	})
+}
+
+func TestOutputsAreBoundedAndNeverCollected(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		large := make([]byte, maxOutputBytes/4)
+		applied := Result{State: Applied, Base: 5, Outputs: [][]byte{large, large}}
+		var slow Reporter
+		s := &Server{Clock: clock.System(), Keep: time.Second, Submit: func(_ context.Context, _ Batch, to Reporter) {
+			if slow = to; to.index < 2 {
+				to.Report(applied)
+			}
+		}}
+
+		response, err := s.Forward(t.Context(), 1, sampleRequestForOutputs())
+		require.NoError(t, err)
+		require.Equal(t, encodeResults([]Result{applied, {Index: 1, State: Applied, Base: 5, Outputs: [][]byte{large}}}), response)
+
+		slow.Report(Result{State: Applied, Base: 6, Outputs: [][]byte{[]byte("small")}})
+		response, err = s.Collect(t.Context(), 1, EncodeCollect(2))
+		require.NoError(t, err)
+		require.Equal(t, encodeResults([]Result{{Index: 2, State: Applied, Base: 6}}), response)
 	})
 }
 

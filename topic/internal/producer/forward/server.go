@@ -53,12 +53,14 @@ type key struct {
 type job struct {
 	key         key
 	reportSyncs bool
+	wantOutputs bool
 	wake        chan struct{} // receives at the first result and when all are in
 	expiry      clock.Stopper // runs while the job awaits a collect call; guarded by Server.mu
 
 	mu      sync.Mutex
 	results []Result // not yet returned
 	open    int      // batches whose final result was not yet returned
+	room    int      // bytes left for outputs
 }
 
 // A Reporter receives the results of one batch.
@@ -70,12 +72,22 @@ type Reporter struct {
 // WantsSync reports whether the caller wants a result when the leader has synced the batch.
 func (r Reporter) WantsSync() bool { return r.job.reportSyncs }
 
-// Report adds a result and sets its Index. It does not block.
+// WantsOutputs reports whether the caller accepts the state Applied.
+func (r Reporter) WantsOutputs() bool { return r.job.wantOutputs }
+
+// Report adds a result and sets its Index. It drops the outputs that the response has no room for.
+// It does not block.
 func (r Reporter) Report(result Result) {
 	j := r.job
 	result.Index = r.index
 	j.mu.Lock()
 	defer j.mu.Unlock()
+
+	result.Outputs, j.room = fitOutputs(result.Outputs, j.room)
+	if len(result.Outputs) == 0 {
+		result.Outputs = nil // an empty slice would keep them in memory
+	}
+
 	j.results = append(j.results, result)
 	if n := len(j.results); n == 1 || n == j.open {
 		select {
@@ -94,9 +106,11 @@ func (s *Server) Forward(ctx context.Context, from raftlog.NodeID, data []byte) 
 	j := &job{
 		key:         key{from, r.ID},
 		reportSyncs: r.ReportSyncs,
+		wantOutputs: r.WantOutputs,
 		wake:        make(chan struct{}, 1),
 		results:     make([]Result, 0, len(r.Batches)),
 		open:        len(r.Batches),
+		room:        maxOutputBytes,
 	}
 
 	s.awaitSubmitted(r.After)
@@ -195,7 +209,11 @@ func (j *job) take() (response []byte, more bool) {
 		}
 	}
 	response = encodeResults(j.results)
+	clear(j.results)
 	j.results = j.results[:0]
+
+	// Any client may collect, so only the response to the request itself, which was authorized, has outputs.
+	j.room = 0
 	return response, j.open > 0
 }
 

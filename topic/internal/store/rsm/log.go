@@ -121,6 +121,11 @@ func OpenLog(m *topic.Manager, t metastore.Topic) (*Log, error) {
 // Limiter returns the limiter of the host's commands. The library's own commands do not pass it.
 func (l *Log) Limiter() *overload.Limiter { return l.limiter }
 
+// WantOutputsIf is producer.Producer.WantOutputsIf for the receipts of Append.
+func (l *Log) WantOutputsIf(wanted func() bool) {
+	(*producer.Producer)(l.producer).WantOutputsIf(wanted)
+}
+
 // Close fails the appends in progress.
 func (l *Log) Close() { abort(l.producer) }
 
@@ -130,16 +135,16 @@ func abort(p *topic.Producer) {
 	_ = p.Close(ctx) // each pending call reports its own outcome
 }
 
-// Append commits a command, once, and returns its offset. The caller releases the hold when it has
+// Append commits a command, once, and returns its offset. The caller releases the receipt when it has
 // the command's result, so that its next command can share a batch with those that are waiting.
-func (l *Log) Append(ctx context.Context, command []byte) (storage.Offset, producer.Hold, error) {
+func (l *Log) Append(ctx context.Context, command []byte) (storage.Offset, producer.Receipt, error) {
 	return l.append(ctx, envelope{kind: kindCommand}, command)
 }
 
 // append commits an entry. It sets the tag and the recovery epoch of e.
-func (l *Log) append(ctx context.Context, e envelope, value []byte) (storage.Offset, producer.Hold, error) {
+func (l *Log) append(ctx context.Context, e envelope, value []byte) (storage.Offset, producer.Receipt, error) {
 	if len(value) > MaxCommand {
-		return 0, producer.Hold{}, &topic.TooLargeError{Record: -1, Size: len(value), Max: MaxCommand}
+		return 0, producer.Receipt{}, &topic.TooLargeError{Record: -1, Size: len(value), Max: MaxCommand}
 	}
 
 	e.tag = tagOf(l.topic.Incarnation)
@@ -155,13 +160,13 @@ func CommandRecord(id storage.Incarnation, recovery uint32, command []byte) topi
 	return topic.Record{Key: envelope{kind: kindCommand, tag: tagOf(id), recovery: recovery}.encode(), Value: command}
 }
 
-func (l *Log) produce(ctx context.Context, p *topic.Producer, partition uint32, r topic.Record) (storage.Offset, producer.Hold, error) {
+func (l *Log) produce(ctx context.Context, p *topic.Producer, partition uint32, r topic.Record) (storage.Offset, producer.Receipt, error) {
 	if ctx == nil {
-		return 0, producer.Hold{}, topic.ErrNoContext
+		return 0, producer.Receipt{}, topic.ErrNoContext
 	}
 	// A producer finds its topic by name, which a new topic may have taken.
 	if t, err := l.env.Meta.TopicByIncarnation(l.topic.Incarnation); err == nil && t.State != metastore.TopicActive {
-		return 0, producer.Hold{}, topic.ErrTopicDeleted
+		return 0, producer.Receipt{}, topic.ErrTopicDeleted
 	}
 	return (*producer.Producer)(p).ProduceAndHold(reserved.Permit(ctx), l.topic.Name, partition, r)
 }

@@ -38,6 +38,7 @@ type Handle struct {
 	log     *rsm.Log
 
 	written   atomic.Int64 // offset after the newest command of this node
+	lagging   atomic.Bool  // acknowledgements do not wait for the local copy; see outputs.go
 	window    window
 	choice    choice
 	hedges    hedgeBudget
@@ -64,15 +65,15 @@ func (h *Handle) Propose(ctx context.Context, command []byte) ([]byte, error) {
 		return nil, err
 	}
 
-	offset, hold, err := h.log.Append(ctx, command)
+	offset, receipt, err := h.log.Append(ctx, command)
 	if err != nil {
 		h.window.free.Release(weight)
 		return nil, err
 	}
 	if h.serving() != nil {
-		defer hold.Release()
+		defer receipt.Release()
 	} else {
-		hold.Release() // the result must come from another node
+		receipt.Release() // the result must come from another node
 	}
 
 	// Raise h.written, so that this node's stale reads see the command.
@@ -81,6 +82,9 @@ func (h *Handle) Propose(ctx context.Context, command []byte) ([]byte, error) {
 	}
 	h.noteAppended(offset, weight)
 
+	if receipt.Output != nil { // see outputs.go
+		return receipt.Output, nil
+	}
 	result, err := h.call(ctx, request{op: opResult, next: offset + 1}, Read{Size: SizeSmall})
 
 	// The command is committed, so no error may suggest that it can be repeated.

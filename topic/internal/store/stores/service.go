@@ -78,6 +78,7 @@ func NewService(m *topic.Manager, cfg Config) *Service {
 		tracked: map[*func() status.Machine]bool{},
 	}
 	host.ServeStores(s.handleRequest)
+	host.ServeOutputs(s.deliverOutputs)
 	host.MeasureStores(s)
 	host.Go(s.run)
 	return s
@@ -110,6 +111,7 @@ func (s *Service) Handle(t metastore.Topic) (*Handle, error) {
 	}
 	h := &Handle{service: s, topic: t, log: log}
 	h.window.free = semaphore.NewWeighted(windowBytes)
+	log.WantOutputsIf(h.lacksCopy)
 	s.handles[t.Incarnation] = h
 	return h, nil
 }

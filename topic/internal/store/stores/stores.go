@@ -5,7 +5,8 @@
 // the topic, and is removed with the replica.
 //
 // Any node or client reaches a store through a [Handle]. It appends a command itself, so
-// that the producer makes it happen once, and then asks any replica for the result. A program's
+// that the producer makes it happen once. The result comes from the local copy, or else with the
+// leader's acknowledgement. If neither has it in time, the handle asks any replica. A program's
 // own handles hold a [Reference], which can move on to a restored store.
 package stores
 

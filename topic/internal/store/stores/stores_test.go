@@ -25,6 +25,8 @@ func TestResultsAreBoundedInSizeAndAge(t *testing.T) {
 	}
 	has := func(offset storage.Offset) bool { _, ok := r.result(offset); return ok }
 	require.Equal(t, []bool{false, true, false, true}, []bool{has(0), has(20), has(21), has(38)})
+	require.Empty(t, r.resultsFrom(0, 40), "a later result must not take the place of a missing one")
+	require.Len(t, r.resultsFrom(20, 3), 1)
 	require.LessOrEqual(t, r.bytes.Load(), int64(maxResultBytes+2<<20))
 	apply(40, 1, resultSeconds+1)
 	require.Len(t, r.results, 1)
