@@ -15,21 +15,26 @@ import (
 	"github.com/stelelog/stele/internal/bench/versus/slowdisk"
 )
 
-// spawn runs a job in a new process and a new directory below parent. It removes the
-// directory, and keeps the output of each subject's last run.
-func spawn(ctx context.Context, j job, parent, profile string) result.Result {
+// spawn runs a job in a new process and a new directory below parent, and returns a result for each of its cells.
+// It removes the directory, and keeps the output of each subject's last run.
+func spawn(ctx context.Context, j job, parent, profile string) []result.Result {
 	start := time.Now()
-	r := result.Result{Cell: j.cell}
+	var results []result.Result
+	for _, cell := range j.cells() {
+		results = append(results, result.Result{Cell: cell})
+	}
+
 	_ = os.MkdirAll(parent, 0o755) // if this fails, so does MkdirTemp
 	dir, err := os.MkdirTemp(parent, j.cell.Subject+"-")
 	if err == nil {
-		err = errors.Join(spawnIn(ctx, j, dir, profile, &r), os.RemoveAll(dir), awaitDisk(parent))
+		err = errors.Join(spawnIn(ctx, j, dir, profile, &results), os.RemoveAll(dir), awaitDisk(parent))
 	}
-	if err != nil {
-		r.Err = err.Error()
+
+	for i := 0; i < len(results) && err != nil; i++ {
+		results[i].Err = err.Error()
 	}
-	r.WallS = time.Since(start).Seconds()
-	return r
+	results[0].WallS = time.Since(start).Seconds()
+	return results
 }
 
 // awaitDisk waits until syncs in dir are prompt, for up to 10 s. A file system that is mounted with
@@ -52,12 +57,12 @@ func awaitDisk(dir string) error {
 	return errors.Join(err, f.Close(), os.Remove(f.Name()))
 }
 
-func spawnIn(ctx context.Context, j job, dir, profile string, r *result.Result) error {
+func spawnIn(ctx context.Context, j job, dir, profile string, results *[]result.Result) error {
 	self, err := os.Executable()
 	if err != nil {
 		return err
 	}
-	cell, err := json.Marshal(j.cell)
+	cells, err := json.Marshal(j.cells())
 	if err != nil {
 		return err
 	}
@@ -72,7 +77,7 @@ func spawnIn(ctx context.Context, j job, dir, profile string, r *result.Result) 
 	ctx, cancel := context.WithTimeout(ctx, j.timeout+5*time.Second)
 	defer cancel()
 	out := filepath.Join(dir, "result.json")
-	cmd := exec.CommandContext(ctx, self, "-child", string(cell), "-dir", dir, "-out", out, "-timeout", j.timeout.String(),
+	cmd := exec.CommandContext(ctx, self, "-child", string(cells), "-dir", dir, "-out", out, "-timeout", j.timeout.String(),
 		"-cpuprofile", profile)
 	cmd.Stdout = log
 	cmd.Stderr = log
@@ -90,18 +95,23 @@ func spawnIn(ctx context.Context, j job, dir, profile string, r *result.Result) 
 	if err != nil {
 		return err
 	}
-	return json.Unmarshal(data, r)
+	return json.Unmarshal(data, results)
 }
 
 // runChild is the main function of a process started by spawn. It does not close
 // the subject, whose data is about to be removed.
 func runChild(o options) error {
-	var cell result.Cell
-	if err := json.Unmarshal([]byte(o.child), &cell); err != nil {
+	var cells []result.Cell
+	if err := json.Unmarshal([]byte(o.child), &cells); err != nil {
 		return err
 	}
-	if err := validate(cell); err != nil {
-		return err
+	if len(cells) == 0 {
+		return errors.New("-child has no cell")
+	}
+	for _, cell := range cells {
+		if err := validate(cell); err != nil {
+			return err
+		}
 	}
 
 	if o.profile != "" {
@@ -116,24 +126,36 @@ func runChild(o options) error {
 		defer pprof.StopCPUProfile()
 	}
 
-	r := newRun(cell, o.dir)
+	r := newRun(cells[0], o.dir)
 	var err error
-	if cell.DiskLimit > 0 {
+	if r.DiskLimit > 0 {
 		r.dir, err = slowdisk.Mount(o.dir)
 	}
-	if err == nil {
-		err = within(context.Background(), o.timeout, r.measure)
-	}
-	if err != nil {
-		r.Err = err.Error()
-		r.Unsupported = errors.Is(err, errors.ErrUnsupported)
+
+	ctx, cancel := context.WithTimeout(context.Background(), o.timeout)
+	defer cancel()
+	var results []result.Result
+	for i, cell := range cells {
+		if i > 0 {
+			r = r.next(cell)
+		}
+
+		// After a failure, the cluster is in no state for the later cells.
+		if err == nil {
+			err = r.measure(ctx)
+		}
+		if err != nil {
+			r.Err = err.Error()
+			r.Unsupported = errors.Is(err, errors.ErrUnsupported)
+		}
+		results = append(results, r.Result)
 	}
 
 	if s, ok := r.subject.(*natsSubject); ok {
 		s.killProcesses() // they would keep writing to the directory
 	}
 
-	data, err := json.Marshal(r.Result)
+	data, err := json.Marshal(results)
 	if err != nil {
 		return err
 	}

@@ -92,6 +92,8 @@ func (known diskSpeeds) before(j job, spawn func(job) result.Result) (result.Dis
 	j.cell.Subject = "disk"
 	j.cell.PeerBatch = 0
 	j.cell.Arrivals = 0
+	j.cell.Writes = 0
+	j.then = nil
 	j.timeout = time.Minute
 	switch probe := spawn(j); {
 	case probe.Err == "":

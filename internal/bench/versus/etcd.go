@@ -23,6 +23,7 @@ import (
 // prefix, and a record is a new key.
 type etcdSubject struct {
 	inProcess bool // call the server directly instead of through gRPC
+	remote    bool // clients have the same delay as servers
 
 	network
 	routes  // of the one group
@@ -38,13 +39,22 @@ func (s *etcdSubject) Note(durable bool) string {
 	} else {
 		note += "; gRPC client connected to the leader"
 	}
+	if s.remote {
+		note += ", with the servers' delay"
+	}
 	if !durable {
 		return note + "; UnsafeNoFsync"
 	}
 	return note + "; WAL synced before the ack"
 }
 
+func (s *etcdSubject) CallFromClient() { s.remote = true }
+
 func (s *etcdSubject) Start(ctx context.Context, dir string, nodes, partitions int, durable bool) error {
+	if s.remote && s.inProcess {
+		return fmt.Errorf("a direct call has no delay, use etcd-grpc: %w", errors.ErrUnsupported)
+	}
+
 	s.routes = newRoutes(nodes, 1)
 	s.members = make([]*embed.Etcd, nodes)
 	s.next = make([]atomic.Uint64, partitions)
@@ -96,11 +106,18 @@ func (s *etcdSubject) Start(ctx context.Context, dir string, nodes, partitions i
 		return err
 	}
 
+	forClients := addrs[:nodes]
+	if s.remote {
+		if forClients, err = s.expose(forClients); err != nil {
+			return err
+		}
+	}
+
 	for i, member := range s.members {
 		var client *clientv3.Client
 		if s.inProcess {
 			client = v3client.New(member.Server)
-		} else if client, err = clientv3.New(clientv3.Config{Endpoints: addrs[i : i+1], Logger: zap.NewNop()}); err != nil {
+		} else if client, err = clientv3.New(clientv3.Config{Endpoints: forClients[i : i+1], Logger: zap.NewNop()}); err != nil {
 			return err
 		}
 		s.clients = append(s.clients, client)

@@ -25,6 +25,7 @@ type natsSubject struct {
 	inProcess bool // clients connect through a pipe instead of TCP
 	processes bool // each server is a process, whose CPU and memory are not counted
 	remote    bool // clients have the same delay as servers
+	stale     bool // the cell allows reads that are not linearizable
 
 	network
 	routes
@@ -46,7 +47,10 @@ func (s *natsSubject) Note(durable bool) string {
 		note += " over loopback TCP"
 	}
 	if s.remote {
-		note += ", with the servers' delay; Get asks any one replica, and is not linearizable"
+		note += ", with the servers' delay"
+	}
+	if s.stale {
+		note += "; Get asks any one replica, and is not linearizable"
 	}
 	if s.processes {
 		note += "; one process per server"

@@ -25,6 +25,7 @@ type options struct {
 	timeout, hold               time.Duration
 	quiet                       float64
 	json, list                  bool
+	continues                   bool
 
 	dir, imageDir, out, lock, plan, preset, profile, child string
 }
@@ -79,11 +80,12 @@ func (o *options) flags() *flag.FlagSet {
 	f.IntVar(&c.Arrivals, "arrivals", c.Arrivals,
 		"in "+strings.Join(arrivalModes, ", ")+" modes, make this many independent `calls` per second instead of keeping -inflight")
 	f.IntVar(&c.Keys, "keys", c.Keys, "in put, cas, get and rebuild modes, first fill the store with this `number` of keys, and use random ones")
-	f.IntVar(&c.Prefetch, "prefetch", c.Prefetch, "in transact-work mode, the `jobs` that each of Stele's nodes may lease ahead")
+	f.IntVar(&c.Writes, "writes", c.Writes, "in get mode with -keys, the `percent` of the calls that are puts")
+	f.IntVar(&c.Prefetch, "prefetch", c.Prefetch, "in queue and transact-work modes, the `jobs` that each of Stele's nodes may lease ahead")
 	f.DurationVar(&c.Delay, "delay", c.Delay, "one-way delay between nodes")
 	f.BoolVar(&c.Client, "client", c.Client,
 		"in "+strings.Join(clientModes, ", ")+" modes, make the calls from a client, whose links also have -delay")
-	f.BoolVar(&c.Stale, "stale", c.Stale, "in get mode, let Stele's reads ask one replica instead of a quorum")
+	f.BoolVar(&c.Stale, "stale", c.Stale, "in get mode, ask one replica instead of a quorum, as JetStream always does")
 	f.IntVar(&c.Nodes, "nodes", c.Nodes, "number of nodes and replicas")
 	f.Int64Var(&c.LoadBytes, "load-bytes", c.LoadBytes, "size of the backlog, in modes that have one")
 	f.IntVar(&c.Rate, "rate", c.Rate, "records per second in latency and coldread modes")
@@ -101,10 +103,11 @@ func (o *options) flags() *flag.FlagSet {
 	f.DurationVar(&o.hold, "hold", o.hold, "release the lock between runs after this time")
 
 	f.StringVar(&o.plan, "plan", o.plan, "run each line of flags in `file`")
-	f.StringVar(&o.preset, "preset", o.preset, "run these `parts` of goals.plan, or all; other flags override its lines")
+	f.StringVar(&o.preset, "preset", o.preset, "run these `parts` of -plan, or all; without -plan, of goals.plan, whose lines other flags override")
+	f.BoolVar(&o.continues, "continue", o.continues, "in a plan, keep the process and the keys of each subject's previous line")
 	f.BoolVar(&o.list, "list", o.list, "print the parts with their estimated times, and exit")
 	f.StringVar(&o.profile, "cpuprofile", o.profile, "write a CPU profile of the last run to `file`")
-	f.StringVar(&o.child, "child", o.child, "internal: run one `cell` given as JSON")
+	f.StringVar(&o.child, "child", o.child, "internal: run the `cells` given as JSON")
 	return f
 }
 
@@ -168,6 +171,12 @@ func validate(c result.Cell) error {
 		return fmt.Errorf("-values is %q, want json or nothing", c.Values)
 	case c.Client && c.HasSubject() && !slices.Contains(clientModes, c.Mode):
 		return fmt.Errorf("-mode is %q, want one of %s with -client", c.Mode, strings.Join(clientModes, ", "))
+	case c.Writes != 0 && (c.Writes < 0 || c.Writes > 100 || c.Mode != "get" || c.Keys == 0):
+		return fmt.Errorf("-writes is %d, want 0 to 100, with -mode get and -keys", c.Writes)
+	case c.Prefetch > 0 && c.Mode == "queue" && (c.Batch != 1 || c.Sync):
+		return fmt.Errorf("-prefetch is %d, want neither -batch nor -sync with -mode queue", c.Prefetch)
+	case c.Stale && c.Mode == "get" && strings.HasPrefix(c.Subject, "etcd"):
+		return fmt.Errorf("-subjects has %q, want Stele or NATS with -stale", c.Subject)
 	case c.Arrivals > 0 && (!slices.Contains(arrivalModes, c.Mode) || c.Batch != 1 || c.PeerBatch > 0):
 		return fmt.Errorf("-arrivals is %d, want no batching and a -mode of %s", c.Arrivals, strings.Join(arrivalModes, ", "))
 	}

@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	_ "embed"
+	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -21,40 +22,47 @@ type part struct {
 	jobs []job
 }
 
-// A job is a run that has not happened yet.
+// A job is a process that has not run yet.
 type job struct {
 	cell    result.Cell
+	then    []result.Cell // run after cell, on the same cluster
 	timeout time.Duration
 	retries int
 }
 
+func (j job) cells() []result.Cell { return append([]result.Cell{j.cell}, j.then...) }
+
 // planFor returns the parts that the command line selects. o is the parsed form of args.
-func planFor(o options, args []string) ([]part, error) {
-	switch {
-	case o.preset == "all":
-		return parsePlan(goalsPlan, o, args)
-	case o.preset != "":
-		text, err := selectParts(goalsPlan, strings.Split(o.preset, ","))
-		if err != nil {
-			return nil, err
-		}
-		return parsePlan(text, o, args)
-	case o.plan != "":
-		text, err := os.ReadFile(o.plan)
-		if err != nil {
-			return nil, err
-		}
-		return parsePlan(string(text), o, nil)
+func planFor(o options, args []string) (_ []part, err error) {
+	if o.plan == "" && o.preset == "" {
+		jobs, err := o.jobs()
+		return []part{{o.cell.Mode, jobs}}, err
 	}
-	jobs, err := o.jobs()
-	return []part{{o.cell.Mode, jobs}}, err
+
+	text := goalsPlan
+	overrides := args
+	if o.plan != "" {
+		file, err := os.ReadFile(o.plan)
+		if err != nil {
+			return nil, err
+		}
+		text = string(file)
+		overrides = nil
+	}
+
+	if o.preset != "" && o.preset != "all" {
+		if text, err = selectParts(text, strings.Split(o.preset, ",")); err != nil {
+			return nil, err
+		}
+	}
+	return parsePlan(text, o, overrides)
 }
 
 func (o options) jobs() ([]job, error) {
 	cells, err := o.cells()
 	var jobs []job
 	for _, c := range cells {
-		jobs = append(jobs, job{c, o.timeout, o.retries})
+		jobs = append(jobs, job{cell: c, timeout: o.timeout, retries: o.retries})
 	}
 	return jobs, err
 }
@@ -71,21 +79,57 @@ func parsePlan(text string, base options, overrides []string) ([]part, error) {
 			parts = append(parts, part{name: strings.Trim(line, "[]")})
 		default:
 			o, err := base.with(append(strings.Fields(line), overrides...))
-			var jobs []job
 			if err == nil {
-				jobs, err = o.jobs()
+				err = parts[len(parts)-1].add(o)
 			}
 			if err != nil {
 				return nil, fmt.Errorf("plan line %q: %w", line, err)
 			}
-			last := &parts[len(parts)-1]
-			last.jobs = append(last.jobs, jobs...)
 		}
 	}
 	for _, p := range parts {
 		slices.SortStableFunc(p.jobs, func(a, b job) int { return cmp.Compare(a.cell.Rep, b.cell.Rep) })
 	}
 	return slices.DeleteFunc(parts, func(p part) bool { return len(p.jobs) == 0 }), nil
+}
+
+// add appends the runs of a line of a plan.
+func (p *part) add(o options) error {
+	jobs, err := o.jobs()
+	if err != nil {
+		return err
+	}
+
+	for _, j := range jobs {
+		var previous *job
+		for i := range p.jobs {
+			if c := p.jobs[i].cell; c.Subject == j.cell.Subject && c.Rep == j.cell.Rep {
+				previous = &p.jobs[i]
+			}
+		}
+
+		switch {
+		case !o.continues || previous == nil:
+			p.jobs = append(p.jobs, j)
+		case !slices.Contains([]string{"put", "get"}, j.cell.Mode) || setupOf(previous.cell) != setupOf(j.cell):
+			return errors.New("-continue wants -mode put or get, with the cluster and the keys of the previous line")
+		default:
+			previous.then = append(previous.then, j.cell)
+			previous.timeout += j.timeout
+		}
+	}
+	return nil
+}
+
+// setupOf returns a cell without the parameters that can change while its cluster runs.
+func setupOf(c result.Cell) result.Cell {
+	c.Mode = ""
+	c.Inflight = 0
+	c.Sync = false
+	c.Writes = 0
+	c.Warmup = 0
+	c.Duration = 0
+	return c
 }
 
 // selectParts returns the text of some parts of a plan, in the order given.
@@ -132,6 +176,10 @@ func (p part) estimate() (total time.Duration) {
 			total += c.Warmup + time.Second
 		default:
 			total += c.Warmup + c.Duration
+		}
+
+		for _, next := range j.then {
+			total += next.Warmup + next.Duration
 		}
 	}
 	return total.Round(time.Second)

@@ -38,6 +38,31 @@ func TestCellsOfAPartAlternate(t *testing.T) {
 	require.Equal(t, strings.Fields("produce keyed produce keyed"), order)
 }
 
+func TestALineContinuesTheProcessOfItsSubject(t *testing.T) {
+	const first = "-mode put -keys 9 -subjects stele,nats-tcp -reps 1\n"
+	parts, err := parsePlan(first+"-mode get -keys 9 -subjects stele,etcd-grpc -reps 1 -continue", defaultOptions(), nil)
+	require.NoError(t, err)
+
+	var order []string
+	for _, j := range parts[0].jobs {
+		order = append(order, fmt.Sprint(j.cell.Subject, len(j.cells())))
+	}
+	require.Equal(t, strings.Fields("stele2 nats-tcp1 etcd-grpc1"), order)
+
+	_, err = parsePlan(first+"-mode get -keys 10 -subjects stele -continue", defaultOptions(), nil)
+	require.ErrorContains(t, err, "the keys of the previous line")
+}
+
+func TestThePublishedPlan(t *testing.T) {
+	_, err := planOf("-plan readme.plan")
+	require.NoError(t, err)
+
+	parts, err := planOf("-plan readme.plan -preset filled")
+	require.NoError(t, err)
+	require.Len(t, parts, 1)
+	require.Len(t, parts[0].jobs, 3, "each system is filled once")
+}
+
 func TestPreset(t *testing.T) {
 	_, err := planOf("-preset all")
 	require.NoError(t, err)
@@ -69,6 +94,8 @@ func TestBadFlags(t *testing.T) {
 		"-values xml":                  `-values is "xml"`,
 		"-arrivals 10 -mode cas":       "-arrivals is 10, want no batching and a -mode of produce",
 		"-client -mode idle":           `-mode is "idle", want one of produce, group`,
+		"-writes 10":                   "-writes is 10, want 0 to 100, with -mode get",
+		"-mode get -stale":             `-subjects has "etcd-grpc", want Stele or NATS`,
 		"stele":                        `unexpected argument "stele"`,
 	} {
 		_, err := planOf(flags)

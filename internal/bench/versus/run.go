@@ -47,6 +47,8 @@ type run struct {
 	result.Result
 	dir     string
 	subject Subject // nil in the modes that measure the machine
+
+	filled *filledStore // nil until fillKeys has succeeded
 }
 
 func newRun(cell result.Cell, dir string) *run {
@@ -60,9 +62,18 @@ func newRun(cell result.Cell, dir string) *run {
 	}
 }
 
-// measure starts the subject and runs the cell's mode. It leaves the subject running.
+// next returns a run of another cell with the same subject and keys.
+func (r *run) next(cell result.Cell) *run {
+	next := newRun(cell, r.dir)
+	next.Note = r.Note
+	next.subject = r.subject
+	next.filled = r.filled
+	return next
+}
+
+// measure starts the subject, unless it is running, and runs the cell's mode. It leaves the subject running.
 func (r *run) measure(ctx context.Context) error {
-	if r.HasSubject() {
+	if r.HasSubject() && r.subject == nil {
 		start := time.Now()
 		if err := r.start(ctx); err != nil {
 			return fmt.Errorf("start: %w", err)
@@ -76,9 +87,12 @@ func (r *run) measure(ctx context.Context) error {
 
 func (r *run) start(ctx context.Context) error {
 	r.subject = subjects[r.Subject]()
-	if s, ok := r.subject.(*steleSubject); ok {
+	switch s := r.subject.(type) {
+	case *steleSubject:
 		s.codec = codecs[r.Codec]
 		s.prefetch = r.Prefetch
+		s.stale = r.Stale
+	case *natsSubject:
 		s.stale = r.Stale
 	}
 

@@ -64,7 +64,7 @@ func (r *runner) runJobs(ctx context.Context, jobs []job) (results []result.Resu
 			r.awaitQuiet(ctx)
 		}
 
-		res, err := r.runJob(ctx, j, speeds)
+		ran, err := r.runJob(ctx, j, speeds)
 		if ctx.Err() != nil {
 			return results, context.Cause(ctx)
 		}
@@ -72,45 +72,59 @@ func (r *runner) runJobs(ctx context.Context, jobs []job) (results []result.Resu
 			return results, err
 		}
 
-		res.Noisy = res.Err == "" && r.quiet > 0 && res.OtherCPU > r.quiet
-		if res.Noisy && j.retries > 0 {
+		noisy := false
+		for _, res := range ran {
+			res.Noisy = res.Err == "" && r.quiet > 0 && res.OtherCPU > r.quiet
+			noisy = noisy || res.Noisy
+			results = append(results, res)
+			if err := r.output(res); err != nil {
+				return results, err
+			}
+		}
+
+		if noisy && j.retries > 0 {
 			j.retries--
 			jobs = append(jobs, j)
-		}
-		results = append(results, res)
-
-		line, err := json.Marshal(res)
-		if err != nil {
-			return results, err
-		}
-		if r.json {
-			fmt.Printf("%s\n", line)
-		}
-		if err := r.appendOutput(append(line, '\n')); err != nil {
-			return results, err
 		}
 	}
 	return results, nil
 }
 
-// runJob returns an error instead of a result if the disk does not keep to its limit.
-func (r *runner) runJob(ctx context.Context, j job, speeds diskSpeeds) (res result.Result, err error) {
+// runJob returns an error instead of results if the disk does not keep to its limit.
+func (r *runner) runJob(ctx context.Context, j job, speeds diskSpeeds) (results []result.Result, err error) {
 	var speed result.DiskSpeed
 	dir := r.dir
 	if j.cell.DiskLimit > 0 {
 		dir = cmp.Or(r.imageDir, dir)
 	}
 	if j.cell.HasSubject() {
-		speed, err = speeds.before(j, func(probe job) result.Result { return spawn(ctx, probe, dir, "") })
+		speed, err = speeds.before(j, func(probe job) result.Result { return spawn(ctx, probe, dir, "")[0] })
 		if err != nil {
-			return res, err
+			return nil, err
 		}
 	}
-	res = spawn(ctx, j, dir, r.profile)
-	res.Machine = r.machine
-	res.Disk = cmp.Or(res.Disk, speed)
-	res.Disk.InMemory = inMemory(dir)
-	return res, nil
+
+	results = spawn(ctx, j, dir, r.profile)
+	for i := range results {
+		res := &results[i]
+		res.Machine = r.machine
+		res.Disk = cmp.Or(res.Disk, speed)
+		res.Disk.InMemory = inMemory(dir)
+	}
+	return results, nil
+}
+
+// output writes a result as a line of JSON.
+func (r *runner) output(res result.Result) error {
+	line, err := json.Marshal(res)
+	if err != nil {
+		return err
+	}
+
+	if r.json {
+		fmt.Printf("%s\n", line)
+	}
+	return r.appendOutput(append(line, '\n'))
 }
 
 func (r *runner) appendOutput(line []byte) error {

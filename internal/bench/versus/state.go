@@ -22,7 +22,7 @@ type KeyValueStore interface {
 
 // Keys calls the leader. Put and Swap return the key's new revision.
 type Keys interface {
-	// Get is linearizable, except for Stele's with -stale and JetStream's with -client.
+	// Get is linearizable, except with -stale.
 	Get(ctx context.Context, key string) ([]byte, error)
 	Put(ctx context.Context, key string, value []byte) (uint64, error)
 	// Swap fails unless the key has the given revision.

@@ -30,8 +30,12 @@ type filledStore struct {
 	key       func(i int) string
 }
 
-// fillKeys opens the subject's store, and writes each key once.
+// fillKeys opens the subject's store, and writes each key once, unless an earlier run has.
 func (r *run) fillKeys(ctx context.Context) (*filledStore, error) {
+	if r.filled != nil {
+		return r.filled, nil
+	}
+
 	keys, err := r.openKeys(ctx)
 	if err != nil {
 		return nil, err
@@ -54,7 +58,16 @@ func (r *run) fillKeys(ctx context.Context) (*filledStore, error) {
 		return err
 	})
 	r.Extra["fill_s"] = time.Since(start).Seconds()
+	if err == nil {
+		r.filled = s
+	}
 	return s, err
+}
+
+// rewrite puts a key again. Its value stays the same, so that later reads can check it.
+func (s *filledStore) rewrite(ctx context.Context, k int) error {
+	_, err := s.Put(ctx, s.key(k), s.value(k))
+	return err
 }
 
 // overwriteFilled measures writes of random keys in a filled store. Each writer has its own share of them.
@@ -71,17 +84,16 @@ func (r *run) overwriteFilled(ctx context.Context, swap bool) error {
 	if swap {
 		return r.blocking(ctx, "Swap", func(writer, _ int, _ []byte) (err error) {
 			k := writer*each + rand.N(each)
-			s.revisions[k], err = s.Swap(ctx, s.key(k), s.value(rand.N(poolBytes)), s.revisions[k])
+			s.revisions[k], err = s.Swap(ctx, s.key(k), s.value(k), s.revisions[k])
 			return err
 		})
 	}
 	return r.blocking(ctx, "Put", func(writer, _ int, _ []byte) error {
-		_, err := s.Put(ctx, s.key(writer*each+rand.N(each)), s.value(rand.N(poolBytes)))
-		return err
+		return s.rewrite(ctx, writer*each+rand.N(each))
 	})
 }
 
-// readFilled measures reads of random keys in a filled store.
+// readFilled measures reads of random keys in a filled store, with the cell's share of writes among them.
 func (r *run) readFilled(ctx context.Context) error {
 	s, err := r.fillKeys(ctx)
 	if err != nil {
@@ -93,6 +105,10 @@ func (r *run) readFilled(ctx context.Context) error {
 
 	return r.blocking(ctx, "Get", func(int, int, []byte) error {
 		k := rand.N(r.Keys)
+		if rand.N(100) < r.Writes {
+			return s.rewrite(ctx, k)
+		}
+
 		value, err := s.Get(ctx, s.key(k))
 		if err == nil && !bytes.Equal(value, s.value(k)) {
 			err = fmt.Errorf("%s has the wrong value", s.key(k))

@@ -85,7 +85,7 @@ func (s *natsSubject) OpenKeys(ctx context.Context) (keys Keys, err error) {
 			return err
 		}
 		store, err := s.clients[leader].KeyValue(ctx, bucket)
-		keys = natsKeys{store, s.remote}
+		keys = natsKeys{store, s.stale}
 		return err
 	})
 	return keys, err
@@ -93,7 +93,7 @@ func (s *natsSubject) OpenKeys(ctx context.Context) (keys Keys, err error) {
 
 func (k natsKeys) Get(ctx context.Context, key string) ([]byte, error) {
 	if !k.allowStale {
-		return nil, fmt.Errorf("JetStream's reads ask no quorum: %w", errors.ErrUnsupported)
+		return nil, fmt.Errorf("JetStream's reads ask no quorum, use -stale: %w", errors.ErrUnsupported)
 	}
 
 	// A replica that is behind does not have a new key yet.

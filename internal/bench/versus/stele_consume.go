@@ -7,7 +7,10 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/topic/queue"
 )
 
 func (s *steleSubject) Consume(ctx context.Context, p int, n int64) (records, bytes int64, err error) {
@@ -146,7 +149,7 @@ type steleQueue struct {
 	batch   int
 }
 
-func (s *steleSubject) NewQueue(ctx context.Context, name string, _, batch int, explicit bool) (Subscription, error) {
+func (s *steleSubject) NewQueue(ctx context.Context, name string, workers, batch int, explicit bool) (Subscription, error) {
 	q := &steleQueue{node: s.nodes[0], name: name, batch: batch}
 	for _, node := range slices.Compact(slices.Clone(s.callers)) {
 		handle, err := node.CreateQueue(ctx, steleTopic, name, stele.QueueConfig{})
@@ -162,7 +165,12 @@ func (s *steleSubject) NewQueue(ctx context.Context, name string, _, batch int, 
 	r := &steleRunQueue{steleQueue: q}
 	r.unhandled.Store(backlog)
 	r.handled, r.stop = context.WithCancel(context.Background())
-	return r, err
+	if s.prefetch == 0 {
+		return r, err
+	}
+
+	config := queue.WorkConfig{Workers: max(workers/len(q.handles), 1), Prefetch: s.prefetch}
+	return &stelePrefetchQueue{r, config}, err
 }
 
 func (q *steleQueue) Note() string {
@@ -228,4 +236,43 @@ func (q *steleRunQueue) Work(ctx context.Context, worker int, acked func(int)) e
 		<-ctx.Done() // returning would stop the measurement
 	}
 	return err
+}
+
+// A stelePrefetchQueue is a queue with one call of Work on each calling node.
+type stelePrefetchQueue struct {
+	*steleRunQueue
+	config queue.WorkConfig
+}
+
+func (q *stelePrefetchQueue) Note() string {
+	return fmt.Sprintf("a queue with one call of Work on each calling node, with %d workers and a Prefetch of %d; "+
+		"starting, the last synced ack and stopping are measured", q.config.Workers, q.config.Prefetch)
+}
+
+// Work counts the backlog once every call of Queue.Work has returned, because handlers do not wait for their acks.
+func (q *stelePrefetchQueue) Work(ctx context.Context, worker int, acked func(int)) error {
+	if worker > 0 {
+		<-ctx.Done() // returning would stop the measurement
+		return nil
+	}
+
+	backlog := q.unhandled.Load()
+	nodes, running := errgroup.WithContext(q.handled)
+	defer context.AfterFunc(ctx, q.stop)()
+	for _, handle := range q.handles {
+		nodes.Go(func() error {
+			return handle.Work(running, q.config, func(context.Context, stele.QueueMessage) error {
+				if q.unhandled.Add(-1) == 0 {
+					q.stop()
+				}
+				return nil
+			})
+		})
+	}
+	if err := nodes.Wait(); err != nil || q.unhandled.Load() > 0 {
+		return err
+	}
+
+	acked(int(backlog))
+	return nil
 }

@@ -45,6 +45,9 @@ func printSummary(w io.Writer, results []result.Result) {
 		if s.Keys > 0 {
 			fmt.Fprintf(w, " keys=%d", s.Keys)
 		}
+		if s.Writes > 0 {
+			fmt.Fprintf(w, " writes=%d%%", s.Writes)
+		}
 		if s.Prefetch > 0 {
 			fmt.Fprintf(w, " prefetch=%d", s.Prefetch)
 		}

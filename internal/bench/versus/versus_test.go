@@ -32,7 +32,9 @@ func TestCommand(t *testing.T) {
 	t.Parallel()
 	dir, out := t.TempDir(), filepath.Join(t.TempDir(), "results.jsonl")
 	args := append(strings.Fields("-subjects stele -reps 1 -warmup 0 -duration 10ms -quiet 0 -dir"), dir, "-out", out)
-	require.NoError(t, execute(args))
+	plan := filepath.Join(t.TempDir(), "plan")
+	require.NoError(t, os.WriteFile(plan, []byte("-mode put -keys 50\n-mode get -keys 50 -writes 10 -continue"), 0o644))
+	require.NoError(t, execute(append(args, "-plan", plan)))
 	require.NoError(t, execute(append(args, "-durable=false")))
 
 	f, err := os.Open(out)
@@ -40,14 +42,18 @@ func TestCommand(t *testing.T) {
 	defer f.Close()
 	results, err := result.Read(f)
 	require.NoError(t, err)
-	require.Len(t, results, 2)
+	require.Len(t, results, 3)
 	require.Positive(t, results[0].OpsPerS)
 	require.Contains(t, results[0].Note, "default settings")
 	require.Positive(t, results[0].Machine.CPUs)
 	if runtime.GOOS == "linux" {
 		require.Positive(t, results[0].Disk.Synced)
 	}
-	require.True(t, results[1].Unsupported)
+	require.Contains(t, results[0].Extra, "fill_s")
+
+	require.Positive(t, results[1].OpsPerS)
+	require.NotContains(t, results[1].Extra, "fill_s", "the second cell reads the keys of the first")
+	require.True(t, results[2].Unsupported)
 
 	left, err := filepath.Glob(filepath.Join(dir, "*"))
 	require.NoError(t, err)
@@ -117,7 +123,7 @@ func TestAClientsLinksAreDelayed(t *testing.T) {
 	longtest.Skip(t)
 	const delay = 5 * time.Millisecond
 
-	for _, subject := range []string{"stele", "nats-tcp"} {
+	for _, subject := range []string{"stele", "stele -prefetch 8", "nats-tcp -stale", "etcd-grpc"} {
 		t.Run(subject, func(t *testing.T) {
 			flags := "-client -partitions 2 -inflight 2 -load-bytes 20480 -warmup 0 -duration 100ms -subjects " + subject
 			o, err := defaultOptions().with(strings.Fields(flags + " -delay " + delay.String()))
@@ -134,6 +140,10 @@ func TestAClientsLinksAreDelayed(t *testing.T) {
 				r := newRun(cells[0], first.dir)
 				r.subject = first.subject
 				err := within(t.Context(), time.Minute, func(ctx context.Context) error { return modes[mode](r, ctx) })
+				if subject == "etcd-grpc" && (mode == "group" || mode == "queue") {
+					require.ErrorIs(t, err, errors.ErrUnsupported)
+					continue
+				}
 				require.NoError(t, err, mode)
 				require.Positive(t, r.Ops, mode)
 

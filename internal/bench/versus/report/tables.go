@@ -55,11 +55,13 @@ func markdown(all []*workload) string {
 	calls := inModes(all, "produce", "propose", "put", "cas", "get", "transact")
 	arrivals, closed := split(calls, func(w *workload) bool { return w.Arrivals > 0 })
 	blocking, pipelined := split(inModes(closed, "produce"), func(w *workload) bool { return w.Sync })
+	filled, _ := split(inModes(closed, "put", "cas", "get"), func(w *workload) bool { return w.Keys > 0 })
 
 	for _, t := range []table{
 		machineTable(all),
 		rateTable("Blocking Produce, calls per second", blocking, p50, p99, cpu),
 		rateTable("State machines and keys, calls per second", inModes(closed, "propose", "put", "cas", "get"), p50, p99, cpu, written),
+		subjectTable("Memory with a filled store", filled, peak),
 		subjectTable("Filled stores", inModes(all, "rebuild"), column{"Puts/s", result.Rate}, p99, written,
 			extra("MiB per node", "disk_mib", 1), extra("MiB of database", "database_mib", 1), extra("Rebuild s", "rebuild_s", 1)),
 		rateTable("Writes to two topics, calls per second", inModes(closed, "transact"), p50, p99, cpu),

@@ -87,6 +87,9 @@ func (w *workload) String() string {
 	if w.Keys > 0 {
 		terms = append(terms, count(w.Keys, "key"))
 	}
+	if w.Writes > 0 {
+		terms = append(terms, fmt.Sprintf("%d%% writes", w.Writes))
+	}
 	if w.Prefetch > 0 {
 		terms = append(terms, count(w.Prefetch, "prefetched job"))
 	}

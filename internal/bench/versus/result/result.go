@@ -34,6 +34,7 @@ type Cell struct {
 	Client   bool          `json:"client,omitempty"`   // calls come from a client, whose links also have Delay
 	Stale    bool          `json:"stale,omitempty"`    // Stele's reads ask one replica, as JetStream's do
 	Keys     int           `json:"keys,omitempty"`     // in the store; zero for 64 per writer
+	Writes   int           `json:"writes,omitempty"`   // percent of the calls in get mode that are puts
 	Prefetch int           `json:"prefetch,omitempty"` // jobs that each of Stele's nodes may lease ahead of its workers
 }
 
@@ -70,7 +71,7 @@ type Result struct {
 	Noisy       bool               `json:"noisy,omitempty"`       // OtherCPU exceeded the limit
 	API         string             `json:"api,omitempty"`
 	StartS      float64            `json:"start_s"` // until every partition has a leader
-	WallS       float64            `json:"wall_s"`  // including startup and cleanup
+	WallS       float64            `json:"wall_s"`  // of the whole process; zero if the run continued an earlier one
 	Seconds     float64            `json:"seconds"`
 	Ops         int64              `json:"ops"`
 	Errors      int64              `json:"errors"`
