@@ -1,9 +1,12 @@
 // Package getbatch merges concurrent reads of single keys into one request. A request to another node
-// costs far more CPU time than reading a key does.
+// costs far more CPU time than reading a key does, and so does opening the tables of a large store.
 //
 // A batch holds the calls that are ready to run at the same moment, and never waits for an earlier batch. No
 // call joins a batch that has been sent, so reads stay linearizable. If a batch fails for any reason, each
 // of its calls reads its own key, so that no call gets the error of another.
+//
+// Each batch is read on a goroutine of its own, because a read of the local disk cannot be interrupted. The goroutine
+// ends with that read, and no call waits for it longer than batchTimeout.
 package getbatch
 
 import (
@@ -23,9 +26,11 @@ const (
 	maxBatchKeys = 64
 	// batchTimeout bounds the time that a call can lose because of another call's key.
 	batchTimeout = 250 * time.Millisecond
-	// batchPause is how long calls are not batched after a failed batch or a slow read. Otherwise large values
-	// or a slow link would make every call read its key twice.
-	batchPause = 10 * time.Second
+	// pauseRatio is how many times as long as a failed batch took the calls are not batched afterwards. Otherwise large
+	// values, a slow disk or a slow link would make every call read its key twice.
+	pauseRatio = 40
+	// batchPause is the longest pause, which follows a batch that has timed out or a read that was as slow.
+	batchPause = pauseRatio * batchTimeout
 )
 
 // A Batcher reads the keys of one store, whose items have the type T. It is safe for concurrent use.
@@ -43,8 +48,11 @@ type Batcher[T any] struct {
 
 type batch[T any] struct {
 	keys  []string
-	done  chan struct{}
-	items []T // one per key, or nil if the batch was not read; set before done is closed
+	items atomic.Pointer[[]T] // one per key, or nil if the batch was not read
+
+	// ctx ends when the batch has been read, has failed or has timed out, or when its first call has left.
+	ctx context.Context
+	end context.CancelFunc
 }
 
 // New returns a Batcher. readMany returns one item per key, in order. Any other result counts as a failure.
@@ -72,13 +80,13 @@ func (g *Batcher[T]) Get(ctx context.Context, key string) (T, error) {
 		return g.readAlone(ctx, key)
 	}
 	if index == 0 {
-		g.send(ctx, b)
+		go g.send(b)
 	}
 
 	select {
-	case <-b.done:
-		if b.items != nil {
-			return b.items[index], nil
+	case <-b.ctx.Done():
+		if items := b.items.Load(); items != nil {
+			return (*items)[index], nil
 		}
 	case <-ctx.Done(): // readOne reports that
 	}
@@ -92,15 +100,20 @@ func (g *Batcher[T]) readAlone(ctx context.Context, key string) (T, error) {
 
 	// A batch would be just as slow, and time out.
 	if clock.System().Now().Sub(began) >= batchTimeout {
-		g.pause()
+		g.pause(batchPause)
 	}
 	return item, err
 }
 
-func (g *Batcher[T]) pause() {
+// pause stops batching for at least d.
+func (g *Batcher[T]) pause(d time.Duration) {
+	until := clock.System().Now().Add(d)
+
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.pausedUntil = clock.System().Now().Add(batchPause)
+	if until.After(g.pausedUntil) {
+		g.pausedUntil = until
+	}
 }
 
 // join adds a key to the open batch, and returns its index there. It returns nil if the call is not to be batched.
@@ -117,15 +130,16 @@ func (g *Batcher[T]) join(ctx context.Context, key string) (*batch[T], int) {
 	}
 
 	if g.open == nil || len(g.open.keys) == maxBatchKeys {
-		g.open = &batch[T]{done: make(chan struct{})}
+		g.open = new(batch[T])
+		g.open.ctx, g.open.end = context.WithCancel(ctx)
 	}
 	g.open.keys = append(g.open.keys, key)
 	return g.open, len(g.open.keys) - 1
 }
 
-// send reads the keys of a batch. ctx is the context of the batch's first call.
-func (g *Batcher[T]) send(ctx context.Context, b *batch[T]) {
-	defer close(b.done)
+// send reads the keys of a batch.
+func (g *Batcher[T]) send(b *batch[T]) {
+	defer b.end()
 
 	g.yield()
 	g.mu.Lock()
@@ -139,16 +153,19 @@ func (g *Batcher[T]) send(ctx context.Context, b *batch[T]) {
 	}
 
 	// The timeout is not a deadline, because a read with a short deadline is soon sent to other replicas too.
-	attempt, cancel := context.WithCancel(ctx)
-	defer cancel()
-	defer clock.System().AfterFunc(batchTimeout, cancel).Stop()
+	began := clock.System().Now()
+	timeout := clock.System().AfterFunc(batchTimeout, func() {
+		g.pause(batchPause)
+		b.end()
+	})
+	defer timeout.Stop()
 
-	items, err := g.readMany(attempt, b.keys)
+	items, err := g.readMany(b.ctx, b.keys)
 
 	switch {
 	case err == nil && len(items) == len(b.keys):
-		b.items = items
-	case ctx.Err() == nil: // a caller that has left says nothing about the next batch
-		g.pause()
+		b.items.Store(&items)
+	case b.ctx.Err() == nil: // a caller that has left says nothing about the next batch
+		g.pause(pauseRatio * clock.System().Now().Sub(began))
 	}
 }

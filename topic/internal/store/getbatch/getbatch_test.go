@@ -25,6 +25,7 @@ const (
 var errBadKey = errors.New("bad key")
 
 // A store answers each key with itself after a round trip. It fails for the key "bad", and hangs for "hung".
+// For "stuck" it also ignores the context, as a read of a disk does.
 type store struct {
 	*Batcher[string]
 	t        *testing.T
@@ -48,6 +49,10 @@ func run(t *testing.T, test func(t *testing.T, s *store)) {
 func (s *store) read(ctx context.Context, keys []string) ([]string, error) {
 	s.requests.Add(1)
 	items := slices.Clone(keys)
+
+	if slices.Contains(keys, "stuck") {
+		<-s.t.Context().Done()
+	}
 
 	wait := roundTrip + s.distance
 	if slices.Contains(keys, "hung") {
@@ -126,9 +131,42 @@ func TestABadKeyFailsOnlyItsCallAndPausesBatching(t *testing.T) {
 		requests, _ := s.crowd(t.Context(), 10)
 		require.Equal(t, 10, requests)
 
-		time.Sleep(batchPause)
+		time.Sleep(pauseRatio * roundTrip)
 		requests, _ = s.crowd(t.Context(), 10)
-		require.Equal(t, 1, requests)
+		require.Equal(t, 1, requests, "a quick failure has cost little")
+	})
+}
+
+func TestAQuickFailureDoesNotShortenAPause(t *testing.T) {
+	run(t, func(t *testing.T, s *store) {
+		s.openBatch(t.Context(), "hung")
+		go s.crowd(t.Context(), 10)
+
+		// This batch fails just after the first has timed out.
+		time.Sleep(batchTimeout - roundTrip/2)
+		s.openBatch(t.Context(), "bad")
+		s.crowd(t.Context(), 10)
+
+		time.Sleep(batchPause / 2)
+		requests, _ := s.crowd(t.Context(), 10)
+		require.Equal(t, 10, requests)
+	})
+}
+
+func TestAReadThatCannotBeInterruptedHoldsNoOtherCall(t *testing.T) {
+	run(t, func(t *testing.T, s *store) {
+		first := s.openBatch(t.Context(), "first")
+		s.openBatch(t.Context(), "stuck")
+
+		_, took := s.crowd(t.Context(), 10)
+		require.Equal(t, yieldTime+batchTimeout+roundTrip, took)
+
+		synctest.Wait()
+		require.Len(t, first, 1, "the call that began the batch has returned too")
+		require.NoError(t, <-first)
+
+		requests, _ := s.crowd(t.Context(), 10)
+		require.Equal(t, 10, requests, "batching pauses, although the read has not ended")
 	})
 }
 
