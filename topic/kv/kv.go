@@ -142,7 +142,7 @@ func Open(ctx context.Context, node *stele.Node, name string, cfg Config) (*Stor
 func (s *Store) Topic() string { return s.handle.Topic() }
 
 // Get returns a key's entry. If there is none, it returns the zero Entry and [ErrNotFound].
-// On a node without a replica of the store, concurrent calls on one Store share their requests.
+// Concurrent calls on one Store are read in batches if the store is large, or if the node has no replica of it.
 func (s *Store) Get(ctx context.Context, key string) (Entry, error) {
 	return s.get(ctx, key, s.stale)
 }
@@ -152,8 +152,8 @@ func (s *Store) get(ctx context.Context, key string, stale bool) (Entry, error) 
 		return Entry{}, err
 	}
 
-	// Reading a local copy is cheaper than batching.
-	batched := ctx != nil && stale == s.stale && !s.handle.Local() && s.handle.Supports(since.KeyRanges)
+	// Reading a small local copy is cheaper than batching.
+	batched := ctx != nil && stale == s.stale && !s.handle.CheapToRead() && s.handle.Supports(since.KeyRanges)
 
 	var item kvstate.Item
 	var err error
@@ -185,7 +185,7 @@ func (s *Store) readOne(ctx context.Context, key string, stale bool) (kvstate.It
 // on a slow link they would delay the small values and outlast the batch's timeout.
 const batchKiB = 128
 
-// readBatch returns an item for each key, or none if they are too large together.
+// readBatch returns an item for each key, or none if they are too large together or slow to read.
 func (s *Store) readBatch(ctx context.Context, keys []string) ([]kvstate.Item, error) {
 	r, err := s.query(ctx, kvstate.Request{
 		Type:  kvstate.RequestGetMany,

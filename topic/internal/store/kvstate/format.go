@@ -185,6 +185,7 @@ const (
 	// RequestGetMany has an item for each of Keys, with revision 0 if the key is absent. It has none,
 	// and StatusMore, if their keys and values exceed MaxBytes. It needs cluster version 6.
 	// A Limit other than 0 lowers that bound, and is in KiB. A replica may ignore it, as those before 0.8.0 do.
+	// With a Limit, a replica may also respond with StatusMore if it would be faster to request each key on its own.
 	RequestGetMany RequestType = 5
 	// RequestListKeys is RequestList with empty values. It needs cluster version 9.
 	RequestListKeys RequestType = 6

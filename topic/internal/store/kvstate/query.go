@@ -31,7 +31,7 @@ func (s *store) Query(ctx context.Context, request []byte) ([]byte, error) {
 	case q.Type == RequestGet:
 		r, err = readKey(s.DB, q)
 	case q.Type == RequestGetMany:
-		r, err = pebblestore.View(s.DB, func(r *pebblestore.Reader) (Response, error) { return readKeys(r, q) })
+		r, err = pebblestore.Lookup(s.DB, func(r *pebblestore.Reader) (Response, error) { return readKeys(r, q) })
 	default:
 		r, err = pebblestore.View(s.DB, func(r *pebblestore.Reader) (Response, error) { return readPage(r, q) })
 	}
@@ -70,32 +70,6 @@ func readKey(db *pebblestore.DB, q Request) (Response, error) {
 	}
 	it, err := storedItem(q.First, stored)
 	return Response{Items: []Item{it}}, err
-}
-
-func readKeys(r *pebblestore.Reader, q Request) (Response, error) {
-	m, err := readMeta(r)
-	all := Response{Revision: m.revision}
-	size := 0
-
-	limit := MaxBytes
-	if q.Limit > 0 {
-		limit = min(q.Limit<<10, limit)
-	}
-
-	for i := 0; i < len(q.Keys) && err == nil; i++ {
-		it := Item{Key: q.Keys[i]}
-		if stored := r.Get(itemKey(it.Key)); stored != nil {
-			it, err = storedItem(it.Key, stored)
-		}
-
-		// A part of the keys is no answer, since the rest would be read at another revision.
-		size += len(it.Key) + len(it.Value)
-		if size > limit {
-			return Response{Status: StatusMore}, err
-		}
-		all.Items = append(all.Items, it)
-	}
-	return all, err
 }
 
 func readPage(r *pebblestore.Reader, q Request) (Response, error) {

@@ -173,6 +173,9 @@ func (s *store) publish() {
 
 func (s *store) Describe(m *status.Machine) { m.Items = s.keys.Load() }
 
+// Small implements stores.Sizer.
+func (s *store) Small() bool { return s.keys.Load() < largeStore }
+
 func (s *store) Apply(e rsm.Entry) ([]byte, error) {
 	c, err := decodeCommand(e.Command)
 	if err != nil {

@@ -11,7 +11,8 @@ import (
 // versionOverhead is about what a cached version takes beside its key, in bytes.
 const versionOverhead = 80
 
-// largeStore is the number of keys from which a store that overflows its cache gets a pebblestore.Presence.
+// largeStore is the number of keys from which a store's own node batches reads, and from which a store that overflows
+// its cache gets a pebblestore.Presence.
 const largeStore = 10_000
 
 // A keyVersion is what a write needs to know about its key. It is zero if the key is absent.
@@ -113,13 +114,14 @@ func (s *store) loadVersions(ops []Op) error {
 			keys[i] = itemKey(key)
 		}
 		found = make([]keyVersion, len(keys))
-		b.PeekAll(keys, func(i int, stored []byte) {
+		b.PeekAll(keys, func(i int, stored []byte) bool {
 			d := codec.NewDecoder(stored, errMalformed)
 			it := readItem(&d)
 			found[i] = keyVersion{it.Revision, it.Expiry}
 			if d.End() != nil {
 				err = damaged(d.End())
 			}
+			return err == nil
 		})
 		return found, err
 	})

@@ -15,6 +15,7 @@ type Reader struct {
 	prefix []byte // of the store's keys in from
 	buf    []byte // for stored
 	err    error
+	counts *engine // is told of each key that is looked up; may be nil
 
 	gaps   *gapList  // that from has; may be nil
 	walked func(gap) // is called for long ones that a scan meets; may be nil
@@ -25,6 +26,15 @@ type Reader struct {
 func (r *Reader) stored(key []byte) []byte {
 	r.buf = append(append(slices.Grow(r.buf[:0], len(r.prefix)+len(key)), r.prefix...), key...)
 	return r.buf
+}
+
+// sought is like stored, for a key that is about to be looked up.
+func (r *Reader) sought(key []byte) []byte {
+	key = r.stored(key)
+	if r.counts != nil {
+		r.counts.noteLookup(key)
+	}
+	return key
 }
 
 // storedEnd is like stored for the end of a range, where nil is no bound. It returns a new slice.
@@ -50,7 +60,7 @@ func (r *Reader) Peek(key []byte, f func(value []byte)) {
 	if r.err != nil {
 		return
 	}
-	value, closer, err := r.from.Get(r.stored(key))
+	value, closer, err := r.from.Get(r.sought(key))
 	if err == nil {
 		defer func() { r.fail(closer.Close()) }()
 		f(value)
@@ -59,9 +69,9 @@ func (r *Reader) Peek(key []byte, f func(value []byte)) {
 	}
 }
 
-// PeekAll is like Peek for several keys, and passes the index of each that it finds. It is
-// fastest if they are sorted.
-func (r *Reader) PeekAll(keys [][]byte, f func(i int, value []byte)) {
+// PeekAll is like Peek for several keys, and passes the index of each that it finds, until f returns false. It reads
+// them all from the same state, and is fastest if they are sorted.
+func (r *Reader) PeekAll(keys [][]byte, f func(i int, value []byte) bool) {
 	if len(keys) == 1 {
 		r.Peek(keys[0], func(value []byte) { f(0, value) })
 		return
@@ -79,12 +89,12 @@ func (r *Reader) PeekAll(keys [][]byte, f func(i int, value []byte)) {
 	defer func() { r.fail(it.Close()) }()
 
 	for i := 0; i < len(keys) && r.err == nil; i++ {
-		if !it.SeekPrefixGE(r.stored(keys[i])) { // a key is its own prefix
+		if !it.SeekPrefixGE(r.sought(keys[i])) { // a key is its own prefix
 			r.fail(it.Error())
 		} else if value, err := it.ValueAndErr(); err != nil {
 			r.fail(err)
-		} else {
-			f(i, value)
+		} else if !f(i, value) {
+			return
 		}
 	}
 }

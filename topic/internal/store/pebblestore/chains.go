@@ -45,24 +45,37 @@ func (e *engine) compactChain() error {
 		return nil
 	}
 
+	// The ends of a chain are where keys are still written.
+	return e.compactChainAt(chain[len(chain)/2].Smallest.UserKey)
+}
+
+// compactChainAt compacts the chain that covers a key into the next level. If the memtable has the key, that forces a
+// flush. It must be called through e.guard.
+func (e *engine) compactChainAt(key []byte) error {
 	// In level 0, Pebble extends the range to the whole chain. A wider one would also rewrite the lower levels.
-	// The ends of a chain are where keys are still written, and a key in the memtable would force a flush.
-	first := chain[len(chain)/2].Smallest.UserKey
-	return e.pebble.Compact(e.lifetime, first, append(slices.Clone(first), 0), false)
+	return e.pebble.Compact(e.lifetime, key, append(slices.Clone(key), 0), false)
 }
 
 // longestChain returns the chain with the most tables. It reorders its argument.
 func longestChain(tables []pebble.SSTableInfo) (longest []pebble.SSTableInfo) {
-	start := 0
-	for i, depth := range depthsOf(tables) {
-		if depth == 1 { // no earlier table reaches this one
-			start = i
-		}
-		if chain := tables[start : i+1]; len(chain) > len(longest) {
+	for _, chain := range chainsOf(tables) {
+		if len(chain) > len(longest) {
 			longest = chain
 		}
 	}
 	return longest
+}
+
+// chainsOf divides tables into chains. It sorts them by their first keys.
+func chainsOf(tables []pebble.SSTableInfo) (chains [][]pebble.SSTableInfo) {
+	for i, depth := range depthsOf(tables) {
+		if depth == 1 { // no earlier table reaches this one
+			chains = append(chains, nil)
+		}
+		last := len(chains) - 1
+		chains[last] = append(chains[last], tables[i])
+	}
+	return chains
 }
 
 // depthOf returns the most tables that cover one key. It reorders its argument.

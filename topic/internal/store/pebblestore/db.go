@@ -231,25 +231,46 @@ func View[T any](db *DB, f func(*Reader) (T, error)) (T, error) {
 	})
 }
 
-// Get returns a key's value as of the last Commit, or nil if there is none. Neither the key nor the
-// value may be modified afterwards. It is safe for concurrent use, and cheaper than View, whose
-// snapshot takes the database's lock twice.
-func (db *DB) Get(key []byte) ([]byte, error) {
-	value, err := db.engine.recent.get(db.generation, key, func() ([]byte, error) {
-		return pebbledb.Query(db.engine.guard, func() ([]byte, error) {
-			r := Reader{from: db.engine.pebble, prefix: db.prefix}
-			value := r.Get(key)
-			return value, r.err
-		})
+// Lookup is like View, but each call of the reader may see a later Commit than the call before. It is cheaper,
+// because View's snapshot takes the database's lock twice, and may wait for a write of the manifest.
+func Lookup[T any](db *DB, f func(*Reader) (T, error)) (T, error) {
+	result, err := pebbledb.Query(db.engine.guard, func() (result T, err error) {
+		defer contain(&err)
+
+		r := Reader{from: db.engine.pebble, prefix: db.prefix, counts: db.engine}
+		result, err = f(&r)
+		return result, r.firstError(err)
 	})
 
-	switch {
-	case notify.Closed(db.engine.guard.Failed()):
-		return nil, db.engine.guard.Err()
-	case notify.Closed(db.done): // the key may have been deleted with the store
-		return nil, errClosed
+	if stopped := db.stopped(); stopped != nil {
+		var none T
+		return none, stopped
+	}
+	return result, err
+}
+
+// Get returns a key's value as of the last Commit, or nil if there is none. Neither the key nor the
+// value may be modified afterwards. It is safe for concurrent use.
+func (db *DB) Get(key []byte) ([]byte, error) {
+	value, err := db.engine.recent.get(db.generation, key, func() ([]byte, error) {
+		return Lookup(db, func(r *Reader) ([]byte, error) { return r.Get(key), nil })
+	})
+
+	if stopped := db.stopped(); stopped != nil {
+		return nil, stopped
 	}
 	return value, err
+}
+
+// stopped returns an error if the database has failed or the store is closed. A read that has just ended is then void.
+func (db *DB) stopped() error {
+	switch {
+	case notify.Closed(db.engine.guard.Failed()):
+		return db.engine.guard.Err()
+	case notify.Closed(db.done): // the keys may have been deleted with the store
+		return errClosed
+	}
+	return nil
 }
 
 // apply shows a batch to readers. It must be called by update.

@@ -50,6 +50,12 @@ type engine struct {
 
 	compactingChain atomic.Bool
 
+	lookups  atomic.Int64 // of keys, by queries
+	settling struct {
+		sync.Mutex // held by settle
+		probeCost
+	}
+
 	committed atomic.Int64 // bytes since it was opened
 	pacing    struct {
 		sync.Mutex

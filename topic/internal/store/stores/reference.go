@@ -57,8 +57,23 @@ func (r *Reference) WarnOnce(message string, fields ...zap.Field) {
 	}
 }
 
-// Local reports whether this node has a copy of the store that serves calls.
-func (r *Reference) Local() bool { return r.handle.Load().serving() != nil }
+// A Sizer is a Store that knows whether it is small.
+type Sizer interface {
+	// Small reports whether the store is likely to serve reads from memory. It may be called at any time, and
+	// must not block.
+	Small() bool
+}
+
+// CheapToRead reports whether this node has a small copy of the store that serves calls.
+func (r *Reference) CheapToRead() bool {
+	c := r.handle.Load().serving()
+	if c == nil {
+		return false
+	}
+
+	store, ok := c.store.Store.(Sizer)
+	return ok && store.Small()
+}
 
 // Require is like [Handle.Require].
 func (r *Reference) Require(ctx context.Context, version uint64) error {
