@@ -28,7 +28,7 @@ func (r *Reader) stored(key []byte) []byte {
 	return r.buf
 }
 
-// sought is like stored, for a key that is about to be looked up.
+// sought is like stored, for a key that is about to be looked up or to begin a scan.
 func (r *Reader) sought(key []byte) []byte {
 	key = r.stored(key)
 	if r.counts != nil {
@@ -109,7 +109,7 @@ func (r *Reader) Scan(first, end []byte, f func(key, value []byte) bool) {
 	if r.err != nil || (end != nil && bytes.Compare(first, end) >= 0) {
 		return
 	}
-	r.scanStored(r.stored(first), r.storedEnd(end), func(key, value []byte) bool { return f(key[len(r.prefix):], value) })
+	r.scanStored(r.sought(first), r.storedEnd(end), func(key, value []byte) bool { return f(key[len(r.prefix):], value) })
 }
 
 // Steps returns how many keys, also deleted ones, the reader's scans have passed. A seek counts as several.

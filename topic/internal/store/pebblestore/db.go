@@ -221,7 +221,7 @@ func View[T any](db *DB, f func(*Reader) (T, error)) (T, error) {
 		defer func() { err = errors.Join(err, s.Close()) }()
 		defer contain(&err)
 
-		r := Reader{from: s, prefix: db.prefix, gaps: known}
+		r := Reader{from: s, prefix: db.prefix, counts: db.engine, gaps: known}
 		r.walked = func(found gap) {
 			db.gaps.hint(found)
 			db.gaps.share(found, db.generation, seen)

@@ -100,6 +100,8 @@ func (m *Memory) openEngine(fs storage.FS, dir string, logger *zap.Logger, memta
 	opts.TargetFileSizes[0] = max(memtable/2, 2<<20)     // so that the tables of a gigabyte can stay open
 	opts.Levels[0].FilterPolicy = bloom.FilterPolicy(10) // later levels inherit it
 
+	opts.Experimental.ReadSamplingMultiplier = -1 // no read-triggered compactions; see settle
+
 	if err := e.guard.Run(func() (err error) {
 		if e.pebble, err = e.guard.Open(dir, opts); err != nil {
 			return classify(err)

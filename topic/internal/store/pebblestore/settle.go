@@ -11,13 +11,14 @@ import (
 // probes them all. A database that is read but hardly written therefore settles: it compacts the chain above a key once
 // probing has taken as much time as that compaction will. It thus never spends more than its readers have already lost.
 //
-// Pebble's read-triggered compactions can be tuned to do this, but they count the scans of snapshots and the lookups of
-// writers, and would then rewrite the next level after each flush. They also ignore Get and the free disk space, and
-// leave level 0 alone if it covers more than ten tables of the next level.
+// This replaces Pebble's read-triggered compactions, which ignore the free disk space, so that reads could fail the
+// database of a full node. Tuned to be as prompt, they would also let snapshots and the lookups of writers rewrite the
+// next level after each flush. And they ignore Get.
 
 const (
-	// sampledLookups is how many lookups one sample stands for.
-	sampledLookups = 4096
+	// sampledLookups is how many lookups one sample stands for. It is prime, so that the samples do not always fall on
+	// the same step of a query.
+	sampledLookups = 4093
 	// probeBytes is about how many bytes a compaction rewrites in the CPU time that a lookup takes to probe one table.
 	probeBytes = 128
 	// quietBytes is how much may be committed while the cost of probes adds up. With more writes, new tables would soon

@@ -3,6 +3,7 @@ package pebblestore
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -52,7 +53,7 @@ func (f fixture) sublevels() int { return int(f.engine.pebble.Metrics().Levels[0
 // sample makes as many lookups of a key as some samples stand for.
 func (f fixture) sample(samples int, key string) {
 	for range samples {
-		f.engine.lookups.Add(sampledLookups - 1)
+		f.engine.lookups.Store(sampledLookups - 1)
 		_, err := Lookup(f.DB, func(r *Reader) ([]byte, error) { return r.Get([]byte(key)), nil })
 		require.NoError(f.t, err)
 		synctest.Wait()
@@ -78,7 +79,7 @@ func TestLevelZeroIsCompactedOnceReadsHavePaidForIt(t *testing.T) {
 	})
 }
 
-func TestGetAndPeekAllCountTheirLookups(t *testing.T) {
+func TestEveryQueryCountsItsLookups(t *testing.T) {
 	db := open(t, simfs.New(1))
 	defer db.Close()
 
@@ -89,7 +90,8 @@ func TestGetAndPeekAllCountTheirLookups(t *testing.T) {
 		return struct{}{}, nil
 	})
 	require.NoError(t, err)
-	require.EqualValues(t, 3, db.engine.lookups.Load())
+	db.mustContent()
+	require.EqualValues(t, 4, db.engine.lookups.Load())
 }
 
 func TestADatabaseThatIsWrittenDoesNotSettle(t *testing.T) {
@@ -107,8 +109,18 @@ func TestSettlingLeavesAFullDiskAlone(t *testing.T) {
 	withLayers(t, func(db fixture, fs *simfs.FS) {
 		fs.SetSize(layers * layerBytes * 3 / 2)
 		db.sample(10, "k0000")
-		require.Equal(t, layers, db.sublevels())
+
+		// By default, Pebble itself would compact a table after iterators have read about 100 MiB.
+		keys := slices.Repeat([][]byte{[]byte("k0000")}, (300<<20)/(layerBytes/layerKeys))
+		_, err := Lookup(db.DB, func(r *Reader) (struct{}, error) {
+			r.PeekAll(keys, func(int, []byte) bool { return true })
+			return struct{}{}, nil
+		})
+		require.NoError(t, err)
+
+		virtual.Sleep(time.Minute)
 		require.NoError(t, db.engine.guard.Err())
+		require.Equal(t, layers, db.sublevels())
 
 		fs.SetSize(0)
 		db.sample(1, "k0000")
