@@ -56,8 +56,9 @@ func TestAQuietTopicKeepsItsCallsBesideANoisyOne(t *testing.T) {
 					return err
 				}
 
-				// The quiet topic takes part in the collapse.
-				const seconds = 20
+				// The quiet topic takes part in the collapse. The count includes the limit's first probe, around which
+				// it can lose three seconds of calls, so it must cover more than ten times as long.
+				const seconds = 40
 				var quietCalls *tally
 				quiet.calls.Go(func() {
 					quiet.arrive(row.quietRate, 16*time.Second, deadline)

@@ -159,6 +159,31 @@ func (l *Limiter) Spares(ctx context.Context, part *Limiter) bool {
 	return idle && latency <= c.rule.target(call{timeout: timeoutOf(ctx, now)})
 }
 
+// NoteWaitIn must be called before a call is admitted to part, which is one of the queues behind l. If the call will wait
+// there, it counts as held back by l too, so that l keeps its limit and its probes.
+//
+// A part cannot drain the queues that it shares with other parts. On its own it would take them for slow disks.
+func (l *Limiter) NoteWaitIn(part *Limiter, timed bool) {
+	if !l.Limiting(timed) || !part.Limiting(timed) {
+		return
+	}
+
+	own := part.classOf(timed)
+	own.mu.Lock()
+	full := own.rule.limited >= own.rule.places()
+	active := own.rule.active
+	own.mu.Unlock()
+
+	c := l.classOf(timed)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	// A part that has most of the calls is slow for its own reasons, so the others must not be limited for it.
+	if full && c.rule.limit > 0 && 2*active < c.rule.active {
+		c.rule.holdBack(clock.System().Now())
+	}
+}
+
 // Join counts a call that another Limiter has admitted. It does not wait.
 func (l *Limiter) Join(other Ticket) Ticket {
 	if l == nil || other.class == nil {

@@ -433,3 +433,38 @@ func TestOnlyManyAbandonedCallsAreAProblem(t *testing.T) {
 		})
 	}
 }
+
+func TestAWaitInAPartKeepsTheSharedLimitUnlessThatPartAloneIsSlow(t *testing.T) {
+	const timeout = 2 * time.Second
+	for name, row := range map[string]struct {
+		otherCalls int
+		keeps      bool
+	}{
+		"other parts have most of the calls": {5, true},
+		"the part has all the calls":         {0, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(t *testing.T, shared *server) {
+				part := &server{Limiter: shared.monitor.NewLimiter(t.Context(), "a part")}
+				part.cancelCalls(t, timeout)
+				shared.cancelCalls(t, timeout)
+
+				// One call fills the part.
+				ticket := part.admit(t, timeout)
+				part.timed.rule.limit = 1
+				part.timed.rule.limited = 1
+				shared.Join(ticket)
+				for range row.otherCalls {
+					shared.Join(ticket)
+				}
+
+				for range 10 {
+					shared.NoteWaitIn(part.Limiter, true)
+					time.Sleep(time.Second)
+					shared.timed.rule.relax(time.Now())
+				}
+				require.Equal(t, row.keeps, shared.timed.rule.limit > 0)
+			})
+		})
+	}
+}

@@ -15,6 +15,7 @@
 // lease renewals, go directly to the queues, which the Limiter keeps short for them.
 //
 //	rule.go       when to limit, and to how many calls; no clock and no lock
+//	extremes.go   the largest and the smallest of recent durations
 //	limiter.go    the calls that wait
 //	line.go       the order in which they are admitted
 //	set.go        limiters that are looked up for each call

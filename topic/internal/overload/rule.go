@@ -9,7 +9,7 @@ import (
 // alone prove nothing, because syncs vary and deadlines may be tight. Neither do slow calls, because with group commit
 // the latency hardly depends on the load until the disk is saturated. So the rule has four parts:
 //
-//   - A limit starts only after a collapse, in which most calls are late for some time.
+//   - A limit starts only after a collapse, in which most calls are late for some time, and none is as fast as usual.
 //   - It starts so low that the queues drain. The first calls then show the latency without queues.
 //   - It moves towards the load at which calls take their target time, which leaves room for that latency.
 //   - It ends when no call has had to wait for some time.
@@ -21,6 +21,9 @@ import (
 //   - Always aim at maxShare. A checkpoint then makes all admitted calls late, and exempt calls wait as long.
 //   - Let every late call lower the limit, or damp every rise. Many senders then do better, but slow syncs hold the
 //     limit down.
+//   - Wait for a collapse of more than four seconds where calls are slow. Real overload then leaves a longer backlog.
+//   - Count a slow call only as far as the limit was in use. Slow syncs then do less harm, but a producer's limit stays
+//     too high while the limits of its partitions hold the calls back.
 //   - Cut when calls are late and raise otherwise, as TCP does. Tight deadlines then look like overload.
 
 const (
@@ -29,6 +32,14 @@ const (
 	fewestLate       = 4
 	onset            = 250 * time.Millisecond
 	shortestCollapse = 2250 * time.Millisecond
+
+	// Where even the fastest call is slow, a few slow syncs in a row last longer than that, and a limit takes long to
+	// end. A collapse must then last as long as collapseRounds such calls, up to longestCollapse.
+	collapseRounds  = 20
+	longestCollapse = 4 * time.Second
+
+	// A call that takes at most usualFactor times as long as the fastest has met no long queue.
+	usualFactor = 4
 
 	// An admitted call should take between minShare and maxShare of its time. Within those bounds it may take spread
 	// times as long as the fastest call, because a disk with group commit needs that long at 90% of its capacity.
@@ -59,19 +70,6 @@ type call struct {
 	load     int           // the limited calls in progress at its admission, itself included; 0 if it is not limited
 }
 
-// A robustMax is a maximum that ignores a few outliers. It holds the largest values, in descending order.
-type robustMax [fewestLate]time.Duration
-
-func (m *robustMax) add(d time.Duration) {
-	for i := range m {
-		if d > m[i] {
-			m[i], d = d, m[i]
-		}
-	}
-}
-
-func (m *robustMax) value() time.Duration { return m[len(m)-1] }
-
 // withMargin covers calls that have used different parts of equal timeouts.
 func withMargin(d time.Duration) time.Duration { return d + d/8 }
 
@@ -95,10 +93,11 @@ type rule struct {
 	active    int     // calls in progress
 	limited   int     // those of them that count against the limit
 
-	fastest     time.Duration    // of the successful calls since the queues were drained; 0 if there is none
-	fastestEver time.Duration    // likewise, since the limit began
-	latest      time.Duration    // of the last successful call
-	recent      [2]time.Duration // of the last two calls, whether successful or late
+	fastest       time.Duration // of the successful calls since the queues were drained; 0 if there is none
+	fastestLately recentMin     // of the successful calls, with or without a limit
+	latest        time.Duration // of the last successful call
+	lastResult    time.Duration // of the last call that has succeeded or was late
+	betterResult  time.Duration // the shorter of the last two such calls
 
 	started       time.Time // when the limit began
 	drained       time.Time // when the limit or the last round of a probe began
@@ -137,9 +136,12 @@ func (r *rule) holdBack(now time.Time) {
 
 	// Probes follow the time of day, so that all senders drain the queues that they share at once.
 	due := now.Truncate(probeInterval).Sub(r.drained) > r.typical
-	// A probe can only harm if the target must be as high as it gets. The last probe alone does not show that, because
-	// it may have met a checkpoint.
-	if due && spread*r.fastestEver < r.typical {
+
+	// A probe can only harm if the target must be as high as it gets. The last measurement alone does not show that,
+	// because it may have met a checkpoint, or a queue that had not drained.
+	mayRise := spread*r.fastest < r.typical
+	mayHalve := 2*spread*r.fastestLately.value() < r.typical
+	if due && (mayRise || mayHalve) {
 		r.probing = probeRounds
 		r.drained = now
 	}
@@ -191,7 +193,8 @@ func (r *rule) end(c call) {
 
 // noteLatency remembers the latency of a call that has succeeded or was late.
 func (r *rule) noteLatency(now time.Time, took time.Duration) {
-	r.recent = [2]time.Duration{took, r.recent[0]}
+	r.betterResult = min(took, r.lastResult)
+	r.lastResult = took
 	r.ended = now
 }
 
@@ -201,7 +204,7 @@ func (r *rule) idleLatency(now time.Time) (time.Duration, bool) {
 	if now.Sub(r.ended) > probeInterval {
 		return 0, r.active == 0
 	}
-	return min(r.recent[0], r.recent[1]), r.active == 0
+	return r.betterResult, r.active == 0
 }
 
 // succeeded accounts for a call that finished in time.
@@ -212,11 +215,17 @@ func (r *rule) succeeded(c call, now time.Time) {
 	if c.admitted.After(r.newestSuccess) {
 		r.newestSuccess = c.admitted
 	}
+
+	took := max(r.latest-c.ownTime, 1)
+	r.fastestLately.add(now, took)
 	if r.limit == 0 {
+		// The other calls are then late because their deadlines are too tight, which no limit changes.
+		if took <= usualFactor*r.fastestLately.value() {
+			r.excess = 0
+		}
 		return
 	}
 
-	took := max(r.latest-c.ownTime, 1)
 	if r.endsRound(c) {
 		if r.probing == probeRounds {
 			r.fastest = 0
@@ -227,9 +236,6 @@ func (r *rule) succeeded(c call, now time.Time) {
 	}
 	if r.fastest == 0 || took < r.fastest {
 		r.fastest = took
-	}
-	if r.fastestEver == 0 || took < r.fastestEver {
-		r.fastestEver = took
 	}
 
 	switch {
@@ -282,7 +288,8 @@ func (r *rule) late(c call, now time.Time, waited time.Duration) {
 	r.typical += (waited - r.typical) / 8
 
 	if r.limit == 0 {
-		if now.Sub(r.began) >= max(onset, shortestCollapse-r.patience.value()) {
+		needed := min(max(collapseRounds*r.fastestLately.value(), shortestCollapse), longestCollapse)
+		if now.Sub(r.began) >= max(onset, needed-r.patience.value()) {
 			r.start(now)
 		}
 		return
@@ -304,7 +311,6 @@ func (r *rule) start(now time.Time) {
 	r.probing = 0
 	r.excess = min(r.excess, 2*fewestLate)
 	r.fastest = 0
-	r.fastestEver = 0
 	r.started = now
 	r.drained = now
 	r.needed = now
@@ -346,8 +352,9 @@ func (r *rule) adjust(c call, took, target time.Duration) {
 	}
 
 	// A small sender is probably one of many, and its latency does not yet show that the others are raising their
-	// limits too. It goes only part of the way, or together they would overshoot the deadline.
-	small := r.limit < smallSender*r.typical.Seconds()
+	// limits too. It goes only part of the way, or together they would overshoot the deadline. If the target leaves no
+	// room for a long queue, round trips are so long that such caution would hold calls back long after a stall.
+	small := r.limit < smallSender*r.typical.Seconds() && usualFactor*r.fastestLately.value() < target
 	aim := target
 	if took < target && small {
 		aim = time.Duration(math.Sqrt(float64(took) * float64(target)))

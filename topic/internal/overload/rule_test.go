@@ -46,6 +46,19 @@ func TestCallsThatAreLateOnAnIdleClusterStartNoLimit(t *testing.T) {
 	require.Zero(t, result.shed)
 }
 
+func TestADeadlineBelowTheUsualLatencyStartsNoLimit(t *testing.T) {
+	for _, percent := range []time.Duration{70, 80, 90} {
+		s := ordinary
+		s.sync = 10 * time.Millisecond
+		s.sigma = 0.5
+		s.timeout = s.usualLatency() * percent / 100
+
+		result := s.run(true)
+		require.Less(t, result.share(), 50.0, "the deadline is not tight")
+		require.Zero(t, result.shed, "at %d%% of the usual latency", percent)
+	}
+}
+
 func TestALimitEndsAfterTheTroubleThatStartedIt(t *testing.T) {
 	for name, row := range map[string]struct {
 		trouble                 trouble
@@ -83,21 +96,28 @@ func TestALimitDoesNoHarmInHardScenes(t *testing.T) {
 		"single slow syncs fail many calls":       20_176,
 		"a slow sync interrupts the recovery":     20_904,
 		"the load is nine tenths of the capacity": 20_248,
+		"a few syncs in a row take a second":      71_759,
+		"round trips take most of the deadline":   91_580,
 	} {
 		assert.LessOrEqual(t, drawSpare(seed).harm(), allowedHarm, name)
 	}
 }
 
-// inProbe returns a rule for callers with a timeout, which has just begun a probe.
-func inProbe(t *testing.T, timeout time.Duration) (*rule, time.Time) {
-	r := new(rule)
-	now := time.Unix(1e9, 0)
+// collapseUntilLimited lets calls be late from now on, and returns when r has a limit.
+func collapseUntilLimited(r *rule, now time.Time, timeout time.Duration) time.Time {
 	for r.limit == 0 {
 		c := r.begin(now.Add(-timeout), timeout)
 		r.end(c)
 		r.late(c, now, timeout)
 		now = now.Add(onset)
 	}
+	return now
+}
+
+// inProbe returns a rule for callers with a timeout, which has just begun a probe.
+func inProbe(t *testing.T, timeout time.Duration) (*rule, time.Time) {
+	r := new(rule)
+	now := collapseUntilLimited(r, time.Unix(1e9, 0), timeout)
 	r.limit = 40
 
 	now = now.Add(2 * probeInterval)
@@ -136,6 +156,40 @@ func TestAProbeThatMeetsACheckpointIsNotTheLast(t *testing.T) {
 		r.holdBack(now)
 		require.Positive(t, r.probing, "after a probe that took %v", took)
 	}
+}
+
+func TestALimitThatBeginsBehindAQueueMeasuresAgain(t *testing.T) {
+	const timeout = 2 * time.Second
+	r := new(rule)
+	now := time.Unix(1e9, 0)
+	succeed := func(took time.Duration) {
+		c := r.begin(now, timeout)
+		now = now.Add(took)
+		r.end(c)
+		r.succeeded(c, now)
+	}
+
+	succeed(time.Millisecond)
+	now = collapseUntilLimited(r, now, timeout)
+	succeed(timeout / 4)
+	require.Greater(t, r.target(call{timeout: timeout}), timeout*3/4)
+
+	now = now.Add(2 * probeInterval)
+	r.holdBack(now)
+	require.Positive(t, r.probing)
+}
+
+func TestOverloadFarAwayStartsALimitInBoundedTime(t *testing.T) {
+	const timeout = 2 * time.Second
+	r := new(rule)
+	began := time.Unix(1e9, 0)
+
+	c := r.begin(began.Add(-timeout*3/4), timeout)
+	r.end(c)
+	r.succeeded(c, began)
+
+	limited := collapseUntilLimited(r, began, timeout)
+	require.LessOrEqual(t, limited.Sub(began), longestCollapse)
 }
 
 func TestACallThatWaitsForAnotherDoesNotKeepAProbeGoing(t *testing.T) {
