@@ -238,8 +238,12 @@ func TestEachCallerOfABatchGetsItsOwnResultWithTheAcknowledgement(t *testing.T) 
 						e.write(h, 0)
 						continue
 					}
-					_, err := h.Propose(e.Within(time.Duration(i+1)*roundTrip/20), []byte(e.command(0)))
-					assert.ErrorIs(e, err, context.DeadlineExceeded)
+
+					// A deadline this short would keep the batch from asking for outputs.
+					ctx, cancel := context.WithCancel(e.Ctx)
+					time.AfterFunc(time.Duration(i+1)*roundTrip/20, cancel)
+					_, err := h.Propose(ctx, []byte(e.command(0)))
+					assert.ErrorIs(e, err, context.Canceled)
 				}
 			})
 		}
@@ -320,6 +324,28 @@ func TestASlowCopyOnTheLeaderIsNotAwaitedAgainWhenItHasCaughtUp(t *testing.T) {
 			virtual.Sleep(200 * time.Millisecond)
 		}
 		require.EqualValues(e, 1, e.delayed.Load())
+	})
+}
+
+// The copy is just fast enough to be awaited each time, which these calls cannot afford.
+func TestASlowCopyOnTheLeaderFailsNoCallWithLittleTime(t *testing.T) {
+	withEchoes(t, func(e *echoes) {
+		const lag = 28 * time.Millisecond
+		h := e.open("a")
+		e.slowLeader(h, func() { time.Sleep(lag) })
+
+		for range 5 {
+			command := e.command(0)
+			result, err := h.Propose(e.Within(lag), []byte(command))
+			require.NoError(e, err)
+			require.Equal(e, echoOf(command), result)
+			virtual.Sleep(2 * lag)
+		}
+
+		// A call with time for the wait still gets its result with the acknowledgement.
+		e.reset()
+		e.OK(h.Propose(e.Within(100*time.Millisecond), []byte(e.command(0))))
+		require.Zero(e, e.fetches.Load())
 	})
 }
 

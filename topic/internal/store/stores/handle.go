@@ -39,6 +39,7 @@ type Handle struct {
 
 	written   atomic.Int64 // offset after the newest command of this node
 	lagging   atomic.Bool  // acknowledgements do not wait for the local copy; see outputs.go
+	hurried   atomic.Int64 // appends in progress that have no time to wait for outputs
 	window    window
 	choice    choice
 	hedges    hedgeBudget
@@ -65,7 +66,7 @@ func (h *Handle) Propose(ctx context.Context, command []byte) ([]byte, error) {
 		return nil, err
 	}
 
-	offset, receipt, err := h.log.Append(ctx, command)
+	offset, receipt, err := h.appendCommand(ctx, command)
 	if err != nil {
 		h.window.free.Release(weight)
 		return nil, err

@@ -1,8 +1,11 @@
 package stores
 
 import (
+	"context"
+
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/producer"
 )
 
 // A proposer without a local copy would need a request for each result, which costs a round trip and more CPU
@@ -15,9 +18,20 @@ import (
 // outputWait is how long an acknowledgement waits for the leader's copy: about 30 ms.
 const outputWait headStart = 4
 
-// lacksCopy reports whether results must come from another node. With a local copy, Propose waits for that
+// wantsOutputs reports whether the next batch asks for outputs. With a local copy, Propose waits for that
 // instead, so that the store's background work sees the effects of its own commands.
-func (h *Handle) lacksCopy() bool { return h.serving() == nil }
+func (h *Handle) wantsOutputs() bool { return h.serving() == nil && h.hurried.Load() == 0 }
+
+// appendCommand commits a command. If outputWait could take over half of the call's time, no batch asks for
+// outputs meanwhile. Otherwise a copy that is always just within outputWait would make every such call time
+// out, although other replicas have its result.
+func (h *Handle) appendCommand(ctx context.Context, command []byte) (storage.Offset, producer.Receipt, error) {
+	if headStartOf(ctx).duration() < outputWait.duration() {
+		h.hurried.Add(1)
+		defer h.hurried.Add(-1)
+	}
+	return h.log.Append(ctx, command)
+}
 
 // deliverOutputs implements ext.Outputs.
 func (s *Service) deliverOutputs(p ext.Partition, base storage.Offset, count int, deliver func([][]byte)) {

@@ -111,7 +111,7 @@ func (s *Service) Handle(t metastore.Topic) (*Handle, error) {
 	}
 	h := &Handle{service: s, topic: t, log: log}
 	h.window.free = semaphore.NewWeighted(windowBytes)
-	log.WantOutputsIf(h.lacksCopy)
+	log.WantOutputsIf(h.wantsOutputs)
 	s.handles[t.Incarnation] = h
 	return h, nil
 }
