@@ -21,7 +21,7 @@ import (
 //   - Always aim at maxShare. A checkpoint then makes all admitted calls late, and exempt calls wait as long.
 //   - Let every late call lower the limit, or damp every rise. Many senders then do better, but slow syncs hold the
 //     limit down.
-//   - Wait for a collapse of more than four seconds where calls are slow. Real overload then leaves a longer backlog.
+//   - Wait for a longer collapse where calls are slow. Dozens of senders then keep less than 70% of the capacity.
 //   - Count a slow call only as far as the limit was in use. Slow syncs then do less harm, but a producer's limit stays
 //     too high while the limits of its partitions hold the calls back.
 //   - Cut when calls are late and raise otherwise, as TCP does. Tight deadlines then look like overload.
@@ -33,13 +33,9 @@ const (
 	onset            = 250 * time.Millisecond
 	shortestCollapse = 2250 * time.Millisecond
 
-	// Where even the fastest call is slow, a few slow syncs in a row last longer than that, and a limit takes long to
-	// end. A collapse must then last as long as collapseRounds such calls, up to longestCollapse.
-	collapseRounds  = 20
-	longestCollapse = 4 * time.Second
-
 	// A call that takes at most usualFactor times as long as the fastest has met no long queue.
-	usualFactor = 4
+	// With a larger factor, dozens of senders take each other's queues for the usual latency.
+	usualFactor = 2
 
 	// An admitted call should take between minShare and maxShare of its time. Within those bounds it may take spread
 	// times as long as the fastest call, because a disk with group commit needs that long at 90% of its capacity.
@@ -288,8 +284,7 @@ func (r *rule) late(c call, now time.Time, waited time.Duration) {
 	r.typical += (waited - r.typical) / 8
 
 	if r.limit == 0 {
-		needed := min(max(collapseRounds*r.fastestLately.value(), shortestCollapse), longestCollapse)
-		if now.Sub(r.began) >= max(onset, needed-r.patience.value()) {
+		if now.Sub(r.began) >= max(onset, shortestCollapse-r.patience.value()) {
 			r.start(now)
 		}
 		return

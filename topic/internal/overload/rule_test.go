@@ -96,7 +96,6 @@ func TestALimitDoesNoHarmInHardScenes(t *testing.T) {
 		"single slow syncs fail many calls":       20_176,
 		"a slow sync interrupts the recovery":     20_904,
 		"the load is nine tenths of the capacity": 20_248,
-		"a few syncs in a row take a second":      71_759,
 		"round trips take most of the deadline":   91_580,
 	} {
 		assert.LessOrEqual(t, drawSpare(seed).harm(), allowedHarm, name)
@@ -177,19 +176,6 @@ func TestALimitThatBeginsBehindAQueueMeasuresAgain(t *testing.T) {
 	now = now.Add(2 * probeInterval)
 	r.holdBack(now)
 	require.Positive(t, r.probing)
-}
-
-func TestOverloadFarAwayStartsALimitInBoundedTime(t *testing.T) {
-	const timeout = 2 * time.Second
-	r := new(rule)
-	began := time.Unix(1e9, 0)
-
-	c := r.begin(began.Add(-timeout*3/4), timeout)
-	r.end(c)
-	r.succeeded(c, began)
-
-	limited := collapseUntilLimited(r, began, timeout)
-	require.LessOrEqual(t, limited.Sub(began), longestCollapse)
 }
 
 func TestACallThatWaitsForAnotherDoesNotKeepAProbeGoing(t *testing.T) {
