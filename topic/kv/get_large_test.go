@@ -24,7 +24,7 @@ import (
 
 const (
 	largeKeys = 10_000 // from which a member batches its reads
-	callers   = 32
+	callers   = 160    // a member batches those beyond 128
 )
 
 func numbered(i int) string { return fmt.Sprintf("%05d", i) }
@@ -98,7 +98,14 @@ func TestAMemberBatchesTheGetsOfOnlyALargeStore(t *testing.T) {
 			require.Positive(t, single.Load())
 			require.Zero(t, batched.Load(), "one caller")
 
-			together(func(caller int) { s.mustGet(s.ctx, caller*300) })
+			var few sync.WaitGroup
+			for caller := range 32 {
+				few.Go(func() { s.mustGet(s.ctx, caller*300+30) })
+			}
+			few.Wait()
+			require.Zero(t, batched.Load(), "a few dozen callers")
+
+			together(func(caller int) { s.mustGet(s.ctx, caller*60) })
 			require.Equal(t, keys == largeKeys, batched.Load() > 0)
 		})
 	}

@@ -157,10 +157,13 @@ func (s *Store) get(ctx context.Context, key string, stale bool) (Entry, error) 
 
 	var item kvstate.Item
 	var err error
-	if batched {
-		item, err = s.gets.Get(ctx, key)
-	} else {
+	switch {
+	case !batched:
 		item, err = s.readOne(ctx, key, stale)
+	case s.handle.Local():
+		item, err = s.gets.GetLocal(ctx, key)
+	default:
+		item, err = s.gets.Get(ctx, key)
 	}
 
 	switch {

@@ -22,6 +22,9 @@ import (
 const (
 	// maxUnbatchedGets is the number of concurrent calls up to which each sends its own request.
 	maxUnbatchedGets = 4
+	// minLocalGets is the number of concurrent calls above which they are batched although the store is on this node.
+	// With fewer, handing a batch to its goroutine costs more than it saves.
+	minLocalGets = 128
 	// maxBatchKeys bounds the keys of one request.
 	maxBatchKeys = 64
 	// batchTimeout bounds the time that a call can lose because of another call's key.
@@ -69,9 +72,19 @@ func New[T any](
 
 // Get returns a key's item. Its errors are those of readOne.
 func (g *Batcher[T]) Get(ctx context.Context, key string) (T, error) {
+	return g.get(ctx, key, maxUnbatchedGets)
+}
+
+// GetLocal is like Get for a store that is on this node.
+func (g *Batcher[T]) GetLocal(ctx context.Context, key string) (T, error) {
+	return g.get(ctx, key, minLocalGets)
+}
+
+// get reads the key alone while at most unbatched calls are in progress.
+func (g *Batcher[T]) get(ctx context.Context, key string, unbatched int64) (T, error) {
 	calls := g.calls.Add(1)
 	defer g.calls.Add(-1)
-	if calls <= maxUnbatchedGets {
+	if calls <= unbatched {
 		return g.readAlone(ctx, key)
 	}
 

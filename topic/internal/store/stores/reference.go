@@ -57,6 +57,9 @@ func (r *Reference) WarnOnce(message string, fields ...zap.Field) {
 	}
 }
 
+// Local reports whether this node has a copy of the store that serves calls.
+func (r *Reference) Local() bool { return r.handle.Load().serving() != nil }
+
 // A Sizer is a Store that knows whether it is small.
 type Sizer interface {
 	// Small reports whether the store is likely to serve reads from memory. It may be called at any time, and
