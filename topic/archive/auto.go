@@ -137,7 +137,8 @@ func (m member) restoreAuto(ctx context.Context, c *client, cfg backup.RestoreCo
 	if err := backup.Internals().StartEmpty(ctx, m.node); err != nil {
 		return err
 	}
-	m.Logger.Info("the archive has this cluster's label and no history, so the cluster starts empty", zap.NamedError("unsearched", s.rootDenied))
+	m.Logger.Info("the archive has this cluster's label and no history, so the cluster starts empty",
+		zap.NamedError("unsearched", s.rootDenied))
 	return nil
 }
 

@@ -96,9 +96,11 @@ func (c comparison) try(seed uint64, verbose bool) (text string, passed bool) {
 
 	// The builds take turns, until nothing looks worse.
 	for len(tree) == 0 || (len(regressions) > 0 && len(release) < maxRuns) {
-		next, results := c.release, &release
+		next := c.release
+		results := &release
 		if len(release) > 0 && len(tree) <= len(release) && len(tree) < maxRuns {
-			next, results = c.tree, &tree
+			next = c.tree
+			results = &tree
 		}
 
 		r, err := next.run(seed, len(*results)+1)

@@ -322,7 +322,8 @@ func (r *rule) stuck(c call) {
 
 // target returns how long a limited call should take, without its own time.
 func (r *rule) target(c call) time.Duration {
-	expected, longest := c.timeout, c.timeout
+	expected := c.timeout
+	longest := c.timeout
 
 	// Its caller probably gives up first. The late callers are the less patient ones, so it may have more time than they.
 	if c.timeout > r.maxWait() {
