@@ -163,24 +163,25 @@ func (l *Limiter) Spares(ctx context.Context, part *Limiter) bool {
 // there, it counts as held back by l too, so that l keeps its limit and its probes.
 //
 // A part cannot drain the queues that it shares with other parts. On its own it would take them for slow disks.
-func (l *Limiter) NoteWaitIn(part *Limiter, timed bool) {
+func (l *Limiter) NoteWaitIn(ctx context.Context, part *Limiter) {
+	_, timed := ctx.Deadline()
 	if !l.Limiting(timed) || !part.Limiting(timed) {
 		return
 	}
+	now := clock.System().Now()
 
 	own := part.classOf(timed)
 	own.mu.Lock()
-	full := own.rule.limited >= own.rule.places()
-	active := own.rule.active
+	waits := !own.rule.admits(timeoutOf(ctx, now))
 	own.mu.Unlock()
 
 	c := l.classOf(timed)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	// A part that has most of the calls is slow for its own reasons, so the others must not be limited for it.
-	if full && c.rule.limit > 0 && 2*active < c.rule.active {
-		c.rule.holdBack(clock.System().Now())
+	// If other calls are fast, the part is slow for its own reasons, and they must not be limited for it.
+	if waits && c.rule.limit > 0 && now.Sub(c.rule.lastFast) > c.rule.typical {
+		c.rule.holdBack(now)
 	}
 }
 

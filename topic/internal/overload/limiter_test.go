@@ -434,36 +434,43 @@ func TestOnlyManyAbandonedCallsAreAProblem(t *testing.T) {
 	}
 }
 
-func TestAWaitInAPartKeepsTheSharedLimitUnlessThatPartAloneIsSlow(t *testing.T) {
+func TestAWaitInAPartKeepsTheSharedLimitUnlessOtherCallsAreFast(t *testing.T) {
 	const timeout = 2 * time.Second
 	for name, row := range map[string]struct {
-		otherCalls int
-		keeps      bool
+		others  time.Duration // the latency of the calls for other parts
+		timeout time.Duration // of the calls for the full part
+		keeps   bool
 	}{
-		"other parts have most of the calls": {5, true},
-		"the part has all the calls":         {0, false},
+		"all parts are slow":          {timeout / 4, timeout, true},
+		"the other parts are healthy": {2 * time.Millisecond, timeout, false},
+		"patient calls do not wait":   {timeout / 4, 10 * timeout, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			run(t, func(t *testing.T, shared *server) {
+				r := &shared.timed.rule
+				succeed := func(took time.Duration) {
+					r.relax(time.Now())
+					c := r.begin(time.Now(), timeout)
+					time.Sleep(took)
+					r.end(c)
+					r.succeeded(c, time.Now())
+				}
+
 				part := &server{Limiter: shared.monitor.NewLimiter(t.Context(), "a part")}
+				succeed(time.Millisecond)
 				part.cancelCalls(t, timeout)
 				shared.cancelCalls(t, timeout)
+				part.timed.rule.limited = part.timed.rule.places()
 
-				// One call fills the part.
-				ticket := part.admit(t, timeout)
-				part.timed.rule.limit = 1
-				part.timed.rule.limited = 1
-				shared.Join(ticket)
-				for range row.otherCalls {
-					shared.Join(ticket)
-				}
+				for range 20 {
+					ctx, cancel := context.WithTimeout(t.Context(), row.timeout)
+					shared.NoteWaitIn(ctx, part.Limiter)
+					cancel()
 
-				for range 10 {
-					shared.NoteWaitIn(part.Limiter, true)
-					time.Sleep(time.Second)
-					shared.timed.rule.relax(time.Now())
+					succeed(row.others)
+					time.Sleep(timeout/4 - row.others)
 				}
-				require.Equal(t, row.keeps, shared.timed.rule.limit > 0)
+				require.Equal(t, row.keeps, r.limit > 0)
 			})
 		})
 	}

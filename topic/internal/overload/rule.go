@@ -99,6 +99,7 @@ type rule struct {
 	drained       time.Time // when the limit or the last round of a probe began
 	needed        time.Time // when a call last had to wait
 	ended         time.Time // when a call last succeeded or was late
+	lastFast      time.Time // when a call under the limit last succeeded without a long wait, outside a probe
 	newestLimited time.Time // the latest admission of a call that counts against the limit
 	newestSuccess time.Time // the latest admission of a call that has succeeded
 }
@@ -222,6 +223,9 @@ func (r *rule) succeeded(c call, now time.Time) {
 		return
 	}
 
+	if r.probing == 0 && took <= spread*r.fastestLately.value() {
+		r.lastFast = now
+	}
 	if r.endsRound(c) {
 		if r.probing == probeRounds {
 			r.fastest = 0

@@ -72,7 +72,7 @@ func (p *Producer) admitTo(ctx context.Context, q *queue) (a admission, err erro
 		a.producer, err = p.limiter.AdmitInTurn(ctx, q.topic)
 		a.partition = partition.Join(a.producer)
 	default:
-		p.limiter.NoteWaitIn(partition, timed)
+		p.limiter.NoteWaitIn(ctx, partition)
 		a.partition, err = partition.AdmitUntil(ctx, p.lifetime.Done())
 		a.producer = p.limiter.Join(a.partition)
 	}
