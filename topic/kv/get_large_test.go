@@ -24,7 +24,7 @@ import (
 
 const (
 	largeKeys = 10_000 // from which a member batches its reads
-	callers   = 160    // a member batches those beyond 128
+	callers   = 400    // a member batches those beyond 128, and one test divides them between two members
 )
 
 func numbered(i int) string { return fmt.Sprintf("%05d", i) }
@@ -105,7 +105,7 @@ func TestAMemberBatchesTheGetsOfOnlyALargeStore(t *testing.T) {
 			few.Wait()
 			require.Zero(t, batched.Load(), "a few dozen callers")
 
-			together(func(caller int) { s.mustGet(s.ctx, caller*60) })
+			together(func(caller int) { s.mustGet(s.ctx, caller*(largeKeys/callers)) })
 			require.Equal(t, keys == largeKeys, batched.Load() > 0)
 		})
 	}

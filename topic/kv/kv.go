@@ -142,7 +142,8 @@ func Open(ctx context.Context, node *stele.Node, name string, cfg Config) (*Stor
 func (s *Store) Topic() string { return s.handle.Topic() }
 
 // Get returns a key's entry. If there is none, it returns the zero Entry and [ErrNotFound].
-// Concurrent calls on one Store are read in batches if the store is large, or if the node has no replica of it.
+// Concurrent calls on one Store are read in batches if the node has no replica of it, or if the store is large and
+// more than 128 calls are in progress.
 func (s *Store) Get(ctx context.Context, key string) (Entry, error) {
 	return s.get(ctx, key, s.stale)
 }
