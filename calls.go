@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/node/startup"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -105,9 +104,9 @@ type condition func(*parts) (changed <-chan struct{}, unmet error)
 func (n *Node) await(ctx context.Context, cond condition) (*parts, error) {
 	var limit <-chan time.Time
 	if _, ok := ctx.Deadline(); !ok {
-		timer := n.clock.NewTimer(defaultWait)
+		timer := time.NewTimer(defaultWait)
 		defer timer.Stop()
-		limit = timer.C()
+		limit = timer.C
 	}
 
 	for expired := false; ; {
@@ -180,7 +179,7 @@ func (n *Node) awaitFirstVersion(ctx context.Context, p *parts) {
 		return
 	}
 
-	now := clock.System().Now()
+	now := time.Now()
 	p.versionAwaited.CompareAndSwap(nil, &now)
 	wait := firstVersionWait - now.Sub(*p.versionAwaited.Load())
 	if deadline, ok := ctx.Deadline(); ok {

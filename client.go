@@ -319,7 +319,7 @@ func (n *Node) openMirror(ctx context.Context, client *peers.Client) (*metastore
 	bounded := ctx
 	if _, ok := ctx.Deadline(); !ok {
 		var cancel context.CancelFunc
-		bounded, cancel = clock.WithTimeout(ctx, n.clock, defaultWait)
+		bounded, cancel = clock.CancelAfter(ctx, defaultWait)
 		defer cancel()
 	}
 

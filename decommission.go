@@ -202,7 +202,7 @@ func (n *Node) awaitPromotion(ctx context.Context, node NodeID, opts Decommissio
 		}
 
 		due := make(chan struct{})
-		n.clock.AfterFunc(promotionPoll, func() { close(due) })
+		time.AfterFunc(promotionPoll, func() { close(due) })
 		return due, blockedBy(m, blocked)
 	})
 	return err

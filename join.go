@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+	"time"
 
 	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/internal/node/discovery"
@@ -77,7 +78,7 @@ func (n *Node) Bootstrap(ctx context.Context, opts BootstrapOptions) (created bo
 	defer cancel(nil)
 	defer context.AfterFunc(n.ctx, func() { cancel(ErrClosed) })()
 	if _, ok := ctx.Deadline(); !ok {
-		defer n.clock.AfterFunc(defaultWait, func() { cancel(context.DeadlineExceeded) }).Stop()
+		defer time.AfterFunc(defaultWait, func() { cancel(context.DeadlineExceeded) }).Stop()
 	}
 	return n.genesis.Bootstrap(ctx, cmp.Or(opts.Expect, 3), n.discovery.List)
 }

@@ -168,9 +168,9 @@ func (n *Node) awaitPlacement(ctx context.Context, p *parts, cfg TopicConfig) {
 		}
 	}
 	if deadline, ok := ctx.Deadline(); ok {
-		wait = min(wait, deadline.Sub(clock.System().Now())/2)
+		wait = min(wait, time.Until(deadline)/2)
 	}
-	bounded, cancel := clock.WithTimeout(ctx, n.clock, wait)
+	bounded, cancel := clock.CancelAfter(ctx, wait)
 	defer cancel()
 
 	p.steward.Wake()

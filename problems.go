@@ -122,7 +122,7 @@ func (n *Node) survey(ctx context.Context) status.Survey {
 	}
 	n.problems.SetAccepted(accepted)
 
-	now := clock.System().Now()
+	now := time.Now()
 	s.New = n.progress.NewPartitions(s.Topics, now)
 	if !source.Client { // it surveys too rarely, and gets the members' results
 		n.problems.SetStalled(n.progress.Observe(&s, now))
@@ -151,7 +151,7 @@ const callbackPatience = time.Minute
 
 // blockedEvents returns a problem of kind k if a callback of Config.Events hangs.
 func (n *Node) blockedEvents(k *problem.Kind, s problem.Subject) []problem.Problem {
-	now := clock.System().Now()
+	now := time.Now()
 	busy := n.events.Busy()
 	facts := problem.Progress{
 		Deadline: now.Add(callbackPatience - busy),
@@ -229,7 +229,7 @@ const surveyInterval = 30 * time.Second
 const firstSurvey = 5 * time.Second
 
 func (n *Node) watchProblems() {
-	for wait := firstSurvey; clock.Sleep(n.ctx, clock.System(), wait, nil) == nil; wait = surveyInterval {
+	for wait := firstSurvey; clock.Sleep(n.ctx, wait, nil) == nil; wait = surveyInterval {
 		n.survey(n.ctx)
 	}
 }
@@ -247,7 +247,7 @@ func (n *Node) knownProblems() []problem.Problem {
 // sendProblems gives a client's problems to all members while it has any, and once more when they have ended.
 func (n *Node) sendProblems(p *parts) {
 	had := false
-	for clock.Sleep(n.ctx, clock.System(), problem.ClientInterval, nil) == nil {
+	for clock.Sleep(n.ctx, problem.ClientInterval, nil) == nil {
 		blocked := n.blockedEvents(problem.HandlerHung, problem.Subject{Node: n.Name(), Worker: "callback Events"})
 		n.problems.SetFound(append(blocked, status.StoppedMachines(n.Name(), p.states.Status())...))
 
@@ -262,7 +262,7 @@ func (n *Node) sendProblems(p *parts) {
 			continue // only a clock beyond the year 9999 has no encoding
 		}
 
-		ctx, cancel := clock.WithTimeout(n.ctx, clock.System(), problem.ClientInterval/2)
+		ctx, cancel := clock.CancelAfter(n.ctx, problem.ClientInterval/2)
 		var calls sync.WaitGroup
 		for _, m := range p.meta.Members() {
 			calls.Go(func() { _, _ = n.net.Call(ctx, m.Node, status.MethodProblems, request) }) // the next round repeats it

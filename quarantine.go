@@ -2,8 +2,8 @@ package stele
 
 import (
 	"context"
+	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
@@ -196,7 +196,7 @@ func Adopt(ctx context.Context, cfg AdoptConfig) (Adopted, error) {
 		return Adopted{}, err
 	}
 	if cfg.At.IsZero() {
-		cfg.At = clock.System().Now()
+		cfg.At = time.Now()
 	}
 	return topic.Adopt(ctx, cfg)
 }

@@ -10,7 +10,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/node/insync"
 	"github.com/stelelog/stele/internal/node/metadir"
 	"github.com/stelelog/stele/internal/node/startup"
@@ -237,7 +236,7 @@ func (n *Node) WaitReady(ctx context.Context) error {
 		return err
 	}
 
-	timer := clock.System().NewTimer(n.cfg.Tick)
+	timer := time.NewTimer(n.cfg.Tick)
 	defer timer.Stop()
 	for awaited := false; ; {
 		r, on := n.readiness()
@@ -258,7 +257,7 @@ func (n *Node) WaitReady(ctx context.Context) error {
 			}
 		case LeaderSilent: // regaining contact is not signaled
 			timer.Reset(n.cfg.Tick)
-			again = timer.C()
+			again = timer.C
 		}
 
 		on.wait(again, n.ctx.Done(), ctx.Done())
@@ -292,7 +291,7 @@ const readinessPoll = time.Second
 // sendReadiness feeds the channel of ReadinessChanges, and closes it.
 func (n *Node) sendReadiness(ctx context.Context, changes chan Readiness) {
 	defer close(changes)
-	timer := clock.System().NewTimer(readinessPoll)
+	timer := time.NewTimer(readinessPoll)
 	defer timer.Stop()
 
 	var sent ReadinessCode
@@ -312,7 +311,7 @@ func (n *Node) sendReadiness(ctx context.Context, changes chan Readiness) {
 		}
 
 		timer.Reset(readinessPoll)
-		on.wait(timer.C(), n.ctx.Done(), ctx.Done())
+		on.wait(timer.C, n.ctx.Done(), ctx.Done())
 	}
 }
 
@@ -495,7 +494,6 @@ func (n *Node) InSyncHandler() http.Handler {
 func (n *Node) startInSyncCheck() *insync.Check {
 	check := insync.NewCheck(insync.Config{
 		Within:   n.catchUpTime(),
-		Clock:    n.clock,
 		Rebuilds: !n.cfg.NoRebalance && n.cfg.RebuildAfter >= 0,
 		Source:   n.statusSource,
 		Problems: n.problems,

@@ -6,8 +6,8 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/node/recovery"
 	"github.com/stelelog/stele/internal/node/startup"
 	"github.com/stelelog/stele/membership"
@@ -97,7 +97,7 @@ func SurveyDir(cfg Config) (Survey, error) {
 func PlanRecovery(surveys ...Survey) (*RecoveryPlan, error) {
 	var id membership.ID
 	_, _ = rand.Read(id[:]) // crypto/rand.Read never fails
-	return membership.PlanRecovery(surveys, id, metastore.Stamp(clock.System().Now().UnixMilli()))
+	return membership.PlanRecovery(surveys, id, metastore.Stamp(time.Now().UnixMilli()))
 }
 
 // ApplyRecovery applies a plan to a stopped node's data directory. Once it has begun, the node

@@ -9,7 +9,6 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/node/crashes"
 	"github.com/stelelog/stele/internal/node/departure"
 	"github.com/stelelog/stele/internal/node/disposal"
@@ -216,11 +215,11 @@ func (n *Node) WaitToStop(ctx context.Context) error {
 	err := n.whileOpen(ctx, p, func(ctx context.Context) error {
 		source := n.statusSource()
 		why := "the other members have not been checked yet"
-		warnAt := clock.System().Now().Add(2 * n.catchUpTime())
+		warnAt := time.Now().Add(2 * n.catchUpTime())
 		err := n.turn.Wait(ctx, p.view, source, n.catchUpTime(), func(cost insync.Outage, awaited []string) {
 			why = fmt.Sprintf("%v; it waits for %s", stopPlan(n.Name(), source.Node, cost), strings.Join(awaited, ", "))
 			waiting.Fail(problem.Subject{}, errors.New(why))
-			if now := clock.System().Now(); now.After(warnAt) {
+			if now := time.Now(); now.After(warnAt) {
 				warnAt = now.Add(time.Minute)
 				n.cfg.Logger.Warn("waiting to stop", zap.String("reason", why))
 			}
@@ -436,7 +435,7 @@ func (n *Node) recallJobs(ctx context.Context, p *parts) {
 
 	limit := recallTimeout
 	if deadline, ok := ctx.Deadline(); ok {
-		limit = min(limit, deadline.Sub(clock.System().Now())/2)
+		limit = min(limit, time.Until(deadline)/2)
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, limit)

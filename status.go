@@ -4,7 +4,6 @@ import (
 	"context"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/node/diskwatch"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/metastore"
@@ -112,7 +111,7 @@ func (n *Node) report() (r status.Report) {
 	r.Stop = n.turn.State()
 	r.Problems = n.problems.All()
 	r.Accepted = n.accepted
-	r.Histories = n.progress.Histories(clock.System().Now())
+	r.Histories = n.progress.Histories(time.Now())
 	r.EraseWithin = n.cfg.EraseWithin
 
 	r.Probe = status.ProbePending

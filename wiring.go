@@ -115,7 +115,7 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 	n.net.Attach(peers.Parts{Host: p.host, Meta: p.meta, Topics: p.topics, Steward: p.steward})
 
 	n.running.Go(func() { elections.Run(n.ctx, p.meta) })
-	n.running.Go(func() { announce.Zone(n.ctx, n.clock, p.meta, id.Node, n.cfg.Zone, n.log) })
+	n.running.Go(func() { announce.Zone(n.ctx, p.meta, id.Node, n.cfg.Zone, n.log) })
 	n.startMemberTasks(p, place, state.Joined != nil || state.Recovered != nil)
 	n.log.Info("started as a cluster member", zap.Stringer("cluster_id", place.ClusterID), zap.Stringer("id", id.Node))
 	return nil

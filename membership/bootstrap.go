@@ -60,7 +60,7 @@ func (g *Genesis) Bootstrap(ctx context.Context, expect int, discover func(conte
 		var jitter [1]byte
 		g.cfg.Random(jitter[:])
 		pause := g.cfg.RoundEvery/2 + g.cfg.RoundEvery*time.Duration(jitter[0])/256
-		if err := clock.Sleep(ctx, g.cfg.Clock, pause, nil); err != nil {
+		if err := clock.Sleep(ctx, pause, nil); err != nil {
 			return false, raftlog.Retry(fmt.Errorf("membership: this call has not created a cluster: %v: %w", obstacle, err))
 		}
 	}

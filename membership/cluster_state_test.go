@@ -52,7 +52,7 @@ func (h *testNode) Status() raftlog.Status {
 }
 
 func (h *testNode) Barrier(ctx context.Context) error {
-	if err := clock.Sleep(ctx, clock.System(), time.Millisecond, nil); err != nil {
+	if err := clock.Sleep(ctx, time.Millisecond, nil); err != nil {
 		return raftlog.Retry(err)
 	}
 	h.testCluster.mu.Lock()
@@ -298,7 +298,7 @@ func (h *testNode) SetVersion(_ context.Context, v uint64) error {
 }
 
 func (h *testNode) ChangeMembers(ctx context.Context, c raftlog.Change) error {
-	if err := clock.Sleep(ctx, clock.System(), 10*time.Millisecond, nil); err != nil {
+	if err := clock.Sleep(ctx, 10*time.Millisecond, nil); err != nil {
 		return raftlog.Unknown(err)
 	}
 	return h.change(func() error {

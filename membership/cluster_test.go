@@ -270,7 +270,7 @@ func (h *testNode) CallAddr(ctx context.Context, addr, method string, req []byte
 		<-ctx.Done()
 		return nil, raftlog.Unknown(ctx.Err())
 	}
-	if err := clock.Sleep(ctx, clock.System(), time.Millisecond, nil); err != nil {
+	if err := clock.Sleep(ctx, time.Millisecond, nil); err != nil {
 		return nil, raftlog.Unknown(err)
 	}
 	h.testCluster.mu.Lock()

@@ -342,7 +342,7 @@ func (g *Genesis) Run(ctx context.Context) (*Founding, error) {
 		if round%uint64(g.cfg.Rounds) == 0 {
 			wait = g.cfg.Pause
 		}
-		if err := clock.Sleep(ctx, g.cfg.Clock, wait, g.wake); err != nil {
+		if err := clock.Sleep(ctx, wait, g.wake); err != nil {
 			return nil, err
 		}
 	}
@@ -569,7 +569,7 @@ func (g *Genesis) call(ctx context.Context, addr string, ask Ask) (*Answer, erro
 }
 
 func (g *Genesis) send(ctx context.Context, addr string, req []byte) ([]byte, error) {
-	ctx, cancel := clock.WithTimeout(ctx, g.cfg.Clock, g.cfg.PeerTimeout)
+	ctx, cancel := clock.CancelAfter(ctx, g.cfg.PeerTimeout)
 	defer cancel()
 	return g.cfg.Caller.CallAddr(ctx, addr, Method, req)
 }

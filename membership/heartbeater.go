@@ -90,12 +90,12 @@ func (h *Heartbeater) Run(ctx context.Context) error {
 // pause waits for the given duration or until a node other than before is the leader. The
 // changed channel also fires for other changes.
 func (h *Heartbeater) pause(ctx context.Context, wait time.Duration, before raftlog.NodeID, changed <-chan struct{}) error {
-	timer := h.cfg.Clock.NewTimer(wait)
+	timer := time.NewTimer(wait)
 	defer timer.Stop()
 
 	for {
 		select {
-		case <-timer.C():
+		case <-timer.C:
 			return nil
 		case <-ctx.Done():
 			return context.Cause(ctx)

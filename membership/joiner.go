@@ -167,7 +167,7 @@ func (j *Joiner) search(ctx context.Context, walk *Walk, req []byte, hedge time.
 			<-responses
 		}
 	}()
-	timer := j.cfg.Clock.NewTimer(hedge)
+	timer := time.NewTimer(hedge)
 	defer timer.Stop()
 
 	leaderless := &LeaderlessError{}
@@ -191,7 +191,7 @@ func (j *Joiner) search(ctx context.Context, walk *Walk, req []byte, hedge time.
 		select {
 		case r = <-responses:
 			inFlight--
-		case <-timer.C():
+		case <-timer.C:
 			continue
 		}
 
@@ -279,7 +279,7 @@ func (j *Joiner) learn(r Reply) {
 func (j *Joiner) call(ctx context.Context, addr string, req []byte) (Reply, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer j.cfg.Clock.AfterFunc(j.cfg.PeerTimeout, cancel).Stop()
+	defer time.AfterFunc(j.cfg.PeerTimeout, cancel).Stop()
 
 	b, err := j.cfg.Caller.CallAddr(ctx, addr, MethodJoin, req)
 	if err != nil {
@@ -379,7 +379,7 @@ func (j *Joiner) Run(ctx context.Context, fresh bool) error {
 			continue
 		}
 
-		if err := clock.Sleep(ctx, j.cfg.Clock, wait, changed); err != nil {
+		if err := clock.Sleep(ctx, wait, changed); err != nil {
 			return err
 		}
 	}
@@ -477,7 +477,7 @@ func Enter(ctx context.Context, g *Genesis, j *Joiner) (State, error) {
 			return g.State(), err
 		}
 
-		if err := clock.Sleep(ctx, j.cfg.Clock, j.cfg.Every, g.adopted); err != nil {
+		if err := clock.Sleep(ctx, j.cfg.Every, g.adopted); err != nil {
 			return g.State(), err
 		}
 	}

@@ -139,7 +139,7 @@ func (o *Orders) send(ctx context.Context, order Order) error {
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	defer orSystemClock(o.Clock).AfterFunc(timeout, func() { cancel(context.DeadlineExceeded) }).Stop()
+	defer time.AfterFunc(timeout, func() { cancel(context.DeadlineExceeded) }).Stop()
 
 	for {
 		_, changed := o.Leader()
@@ -151,7 +151,7 @@ func (o *Orders) send(ctx context.Context, order Order) error {
 			return err
 		}
 
-		if end := clock.Sleep(ctx, orSystemClock(o.Clock), orderRetryDelay, changed); end != nil {
+		if end := clock.Sleep(ctx, orderRetryDelay, changed); end != nil {
 			return raftlog.Retry(fmt.Errorf("%w: %w", ErrNoLeader, end))
 		}
 	}

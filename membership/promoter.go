@@ -62,7 +62,7 @@ func (p *Promoter) Run(ctx context.Context) error {
 			}
 		}
 
-		if err := clock.Sleep(ctx, p.cfg.Clock, p.cfg.Every, nil); err != nil {
+		if err := clock.Sleep(ctx, p.cfg.Every, nil); err != nil {
 			return err
 		}
 	}

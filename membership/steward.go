@@ -127,7 +127,7 @@ func (s *Steward) Run(ctx context.Context) error {
 	running.Go(func() { s.pulse(ctx) })
 
 	for {
-		if err := clock.Sleep(ctx, s.cfg.Clock, s.cfg.Every, s.poke); err != nil {
+		if err := clock.Sleep(ctx, s.cfg.Every, s.poke); err != nil {
 			return err
 		}
 		s.pass(ctx, &running)
@@ -139,12 +139,12 @@ func (s *Steward) Wake() { notify.Wake(s.poke) }
 
 // pulse checks for a process pause once a second, until ctx is done.
 func (s *Steward) pulse(ctx context.Context) {
-	ticker := s.cfg.Clock.NewTicker(time.Second)
+	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
 
 	for {
 		select {
-		case <-ticker.C():
+		case <-ticker.C:
 		case <-ctx.Done():
 			return
 		}

@@ -234,7 +234,7 @@ func (s *Steward) changeConf(ctx context.Context, decide func(*Facts) *raftlog.C
 	s.cfg.Random(c.ID[:])
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer s.cfg.Clock.AfterFunc(s.cfg.Rules.CallTimeout, cancel).Stop()
+	defer time.AfterFunc(s.cfg.Rules.CallTimeout, cancel).Stop()
 	err := s.cfg.Group.ChangeMembers(ctx, *c)
 	if err != nil {
 		s.failed("change the configuration", err)
@@ -291,7 +291,7 @@ func (s *Steward) probe(ctx context.Context, req BacklogRequest, basis metastore
 	b, reached := s.probeOnce(ctx, req, basis)
 
 	// The first request makes a member stop accepting records, which it confirms only after a sync.
-	if b.Known && b.Count == 1 && clock.Sleep(ctx, s.cfg.Clock, confirmDelay, nil) == nil {
+	if b.Known && b.Count == 1 && clock.Sleep(ctx, confirmDelay, nil) == nil {
 		b, reached = s.probeOnce(ctx, req, basis)
 	}
 	if b.Known && b.Count == 0 {
@@ -300,7 +300,7 @@ func (s *Steward) probe(ctx context.Context, req BacklogRequest, basis metastore
 
 	// After a failure the next pass retries, so that FailureMemory does not expire between calls.
 	if reached {
-		_ = clock.Sleep(ctx, s.cfg.Clock, probeInterval, nil)
+		_ = clock.Sleep(ctx, probeInterval, nil)
 	}
 
 	s.mu.Lock()
@@ -363,7 +363,7 @@ func (s *Steward) noteBacklog(node raftlog.NodeID, b Backlog, basis metastore.Ju
 func (s *Steward) requestBacklog(ctx context.Context, q BacklogRequest) (b Backlog, reached bool) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer s.cfg.Clock.AfterFunc(s.cfg.Rules.CallTimeout, cancel).Stop()
+	defer time.AfterFunc(s.cfg.Rules.CallTimeout, cancel).Stop()
 
 	bytes, err := s.cfg.Caller.Call(ctx, q.Node, MethodBacklog, q.Encode())
 	if err != nil {

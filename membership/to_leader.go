@@ -31,7 +31,7 @@ type ToLeader struct {
 func (l *ToLeader) callLeader(ctx context.Context, timeout time.Duration, method string, req []byte) (Reply, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer l.Clock.AfterFunc(timeout, cancel).Stop()
+	defer time.AfterFunc(timeout, cancel).Stop()
 
 	to, _ := l.Leader()
 	for range 1 + maxHints {

@@ -14,7 +14,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/virtual"
@@ -136,7 +135,7 @@ func (c *cluster) crash(id raftlog.NodeID, survival simfs.Survival) {
 
 // Send implements raftlog.Sender.
 func (n *node) Send(to raftlog.NodeID, class uint8, frame []byte) {
-	clock.System().AfterFunc(time.Millisecond, func() {
+	time.AfterFunc(time.Millisecond, func() {
 		if target := n.cluster.node(to); target != nil && n.cluster.node(n.id) == n && !n.cluster.partitioned(n.id, to) &&
 			(n.cluster.arrives == nil || n.cluster.arrives(target, n.id, class, frame)) {
 			target.host.HandleFrame(n.id, frame)

@@ -258,7 +258,7 @@ func (s *Store) confirm(ctx context.Context, c Claim, read error) (claimCheck, *
 
 // pollVoters collects the voters' responses in t until all have arrived or the wait ends.
 func (s *Store) pollVoters(ctx context.Context, t *tally) {
-	ctx, cancel := clock.WithTimeout(ctx, s.config.Clock, s.config.AttemptTimeout)
+	ctx, cancel := clock.CancelAfter(ctx, s.config.AttemptTimeout)
 	defer cancel()
 
 	type reply struct {
@@ -283,9 +283,9 @@ func (s *Store) pollVoters(ctx context.Context, t *tally) {
 	var linger <-chan time.Time
 	for range pending {
 		if linger == nil && t.majority() {
-			timer := s.config.Clock.NewTimer(confirmLinger)
+			timer := time.NewTimer(confirmLinger)
 			defer timer.Stop()
-			linger = timer.C()
+			linger = timer.C
 		}
 
 		select {
@@ -384,7 +384,7 @@ func (s *Store) respondToConfirm(ctx context.Context, q confirmRequest) (confirm
 	}
 
 	a := confirmResponse{Nonce: q.Nonce, Replica: s.config.Replica}
-	ctx, cancel := clock.WithTimeout(ctx, s.config.Clock, s.config.AttemptTimeout)
+	ctx, cancel := clock.CancelAfter(ctx, s.config.AttemptTimeout)
 	defer cancel()
 	waited := s.waitApplied(ctx, q.Index)
 	if s.Failed() != nil {

@@ -9,7 +9,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/proof"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/raftlog"
@@ -131,10 +130,10 @@ func TestSilentVotersConfirmNothing(t *testing.T) {
 		dead, _ := c.withDeletedTopic(t)
 		s := c.nodes[1].store
 		c.silence(2)
-		start := clock.System().Now()
+		start := time.Now()
 		_, err := s.Confirm(t.Context(), IncarnationDead(dead))
 		require.NoError(t, err)
-		require.Equal(t, confirmLinger, clock.System().Now().Sub(start), "a majority suffices after a short wait for the others")
+		require.Equal(t, confirmLinger, time.Since(start), "a majority suffices after a short wait for the others")
 		c.mu.Lock()
 		c.fault = func(to raftlog.NodeID, _ bool) error {
 			if to == 3 {
@@ -143,19 +142,19 @@ func TestSilentVotersConfirmNothing(t *testing.T) {
 			return nil
 		}
 		c.mu.Unlock()
-		start = clock.System().Now()
+		start = time.Now()
 		p, err := s.Confirm(t.Context(), IncarnationDead(dead))
 		refused := requireRefused(t, ConfirmNoMajority, p, err)
-		require.Equal(t, s.config.AttemptTimeout, clock.System().Now().Sub(start))
+		require.Equal(t, s.config.AttemptTimeout, time.Since(start))
 		require.Contains(t, refused.Detail, "node-3 did not respond (the connection broke)")
 		require.Contains(t, refused.Detail, "node-1 confirms")
 
 		ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 		defer cancel()
-		start = clock.System().Now()
+		start = time.Now()
 		p, err = s.Confirm(ctx, IncarnationDead(dead))
 		requireRefused(t, ConfirmNoMajority, p, err)
-		require.Equal(t, time.Millisecond, clock.System().Now().Sub(start))
+		require.Equal(t, time.Millisecond, time.Since(start))
 	})
 	inCluster(t, 2, func(t *testing.T, c *fakeCluster) {
 		dead, _ := c.withDeletedTopic(t)

@@ -49,7 +49,7 @@ func newGate(g group, m *machine, c Config) *gate {
 // run retries until the store has caught up or ctx ends. kick signals leader changes.
 func (g *gate) run(ctx context.Context, kick <-chan struct{}) {
 	for !g.try(ctx) {
-		if clock.Sleep(ctx, g.clock, gateRetry, kick) != nil {
+		if clock.Sleep(ctx, gateRetry, kick) != nil {
 			return
 		}
 	}
@@ -59,7 +59,7 @@ func (g *gate) run(ctx context.Context, kick <-chan struct{}) {
 // try performs one ReadIndex round and, while the round remains valid, waits for the state
 // machine to reach its index. It reports whether the store has caught up.
 func (g *gate) try(ctx context.Context) bool {
-	ctx, cancel := clock.WithTimeout(ctx, g.clock, g.barrier)
+	ctx, cancel := clock.CancelAfter(ctx, g.barrier)
 	defer cancel()
 
 	before := g.group.Status()

@@ -8,7 +8,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -46,7 +45,7 @@ func (n *fakeNode) requireOpen(t *testing.T) {
 
 // advance lets virtual time pass.
 func advance(d time.Duration) {
-	<-clock.System().NewTimer(d).C()
+	time.Sleep(d)
 	synctest.Wait()
 }
 
@@ -227,10 +226,10 @@ func TestBarrierWaitsForALeaderAndEndsInTime(t *testing.T) {
 		c.startAll()
 		require.NoError(t, c.nodes[2].store.Barrier(t.Context()))
 		c.elect(0)
-		start := clock.System().Now()
+		start := time.Now()
 		err := c.nodes[2].store.Barrier(t.Context())
 		require.Equal(t, raftlog.OutcomeRetry, raftlog.OutcomeOf(err))
-		require.Equal(t, 5*time.Second, clock.System().Now().Sub(start))
+		require.Equal(t, 5*time.Second, time.Since(start))
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		err = c.nodes[2].store.Barrier(ctx)

@@ -134,7 +134,7 @@ func (m *mirror) load(ctx context.Context) (last error) {
 			last = err
 		}
 
-		if clock.Sleep(ctx, m.s.config.Clock, backoff.Nth(failures-1, mirrorPause, mirrorMaxPause), nil) != nil {
+		if clock.Sleep(ctx, backoff.Nth(failures-1, mirrorPause, mirrorMaxPause), nil) != nil {
 			return retriable(last)
 		}
 	}
@@ -173,7 +173,7 @@ func (m *mirror) follow() {
 			s.leaderMayHaveChanged()
 		}
 
-		if clock.Sleep(s.lifetime, s.config.Clock, backoff.Nth(failures-1, mirrorPause, mirrorMaxPause), nil) != nil {
+		if clock.Sleep(s.lifetime, backoff.Nth(failures-1, mirrorPause, mirrorMaxPause), nil) != nil {
 			return
 		}
 	}
@@ -193,7 +193,7 @@ func (m *mirror) poll(ctx context.Context, q mirrorRequest, timeout time.Duratio
 	source := m.mu.source
 	m.mu.Unlock()
 
-	bounded, cancel := clock.WithTimeout(ctx, m.s.config.Clock, timeout)
+	bounded, cancel := clock.CancelAfter(ctx, timeout)
 	defer cancel()
 	defer context.AfterFunc(m.s.lifetime, cancel)()
 	bounded, release := netaddr.AllowCall(bounded, timeout)

@@ -217,7 +217,7 @@ func (s *Store) serveMirror(ctx context.Context, request []byte) ([]byte, error)
 // awaitChange waits up to q.wait for a change of the metadata, term or leader, and returns the
 // status of the metadata group.
 func (s *Store) awaitChange(ctx context.Context, q mirrorRequest) raftlog.Status {
-	ctx, cancel := clock.WithTimeout(ctx, s.config.Clock, q.wait)
+	ctx, cancel := clock.CancelAfter(ctx, q.wait)
 	defer cancel()
 
 	for m := s.machine; ; {

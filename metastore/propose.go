@@ -128,7 +128,7 @@ func (s *Store) propose(ctx context.Context, c command) (any, error) {
 		return nil, err
 	}
 
-	bounded, cancel := clock.WithTimeout(ctx, s.config.Clock, s.config.ProposeTimeout)
+	bounded, cancel := clock.CancelAfter(ctx, s.config.ProposeTimeout)
 	defer cancel()
 
 	if retryOf(c) == resendWithID && s.ClusterVersion() >= since.RequestIDs {
@@ -223,12 +223,12 @@ func (s *Store) finalError(ctx context.Context, err error) error {
 
 // pause waits before the next attempt.
 func (s *Store) pause(ctx context.Context, leaderChanged <-chan struct{}) error {
-	timer := s.config.Clock.NewTimer(proposePause)
+	timer := time.NewTimer(proposePause)
 	defer timer.Stop()
 
 	select {
 	case <-leaderChanged:
-	case <-timer.C():
+	case <-timer.C:
 	case <-ctx.Done():
 	case <-s.lifetime.Done():
 	case <-s.failed:
@@ -248,7 +248,7 @@ func (s *Store) noteSession(ctx context.Context, a proposeResponse) {
 	s.mu.last = max(s.mu.last, a.index)
 	s.mu.Unlock()
 
-	ctx, cancel := clock.WithTimeout(ctx, s.config.Clock, s.config.BarrierTimeout)
+	ctx, cancel := clock.CancelAfter(ctx, s.config.BarrierTimeout)
 	defer cancel()
 	_ = s.waitApplied(ctx, a.index)
 }
@@ -293,12 +293,12 @@ var (
 // attemptEnd blocks until waiting for node's response has become pointless or ctx ends, and
 // returns the reason.
 func (s *Store) attemptEnd(ctx context.Context, node raftlog.NodeID, repeatable bool) error {
-	timer := s.config.Clock.NewTimer(s.config.AttemptTimeout)
+	timer := time.NewTimer(s.config.AttemptTimeout)
 	defer timer.Stop()
 
 	for {
 		leader, changed := s.Leader()
-		timeout := timer.C()
+		timeout := timer.C
 		if !repeatable {
 			changed = nil
 			timeout = nil
@@ -392,7 +392,7 @@ func (s *Store) proposeWith(ctx context.Context, c command, propose func(context
 		return proposeResponse{err: s.unavailable()}
 	}
 
-	bounded, cancel := clock.WithTimeout(ctx, s.config.Clock, s.config.ProposeTimeout)
+	bounded, cancel := clock.CancelAfter(ctx, s.config.ProposeTimeout)
 	defer cancel()
 
 	a := propose(bounded, encodeCommand(c))

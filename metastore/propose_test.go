@@ -12,7 +12,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -201,10 +200,10 @@ func TestAChangeWaitsForALeader(t *testing.T) {
 		require.NoError(t, c.nodes[2].store.Touch(t.Context()), "an overload passes")
 
 		c.elect(0)
-		start := clock.System().Now()
+		start := time.Now()
 		err := c.nodes[2].store.Touch(t.Context())
 		requireOneOutcome(t, raftlog.OutcomeRetry, err)
-		require.Equal(t, 10*time.Second, clock.System().Now().Sub(start))
+		require.Equal(t, 10*time.Second, time.Since(start))
 	})
 }
 
@@ -212,23 +211,23 @@ func TestALostLeaderIsNotWaitedFor(t *testing.T) {
 	inCluster(t, 3, func(t *testing.T, c *fakeCluster) {
 		s := c.nodes[2].store
 		create := func(name string) (time.Duration, error) {
-			start := clock.System().Now()
+			start := time.Now()
 			_, err := s.CreateTopic(t.Context(), TopicSpec{Name: name})
-			return clock.System().Now().Sub(start), err
+			return time.Since(start), err
 		}
 		// Another leader is elected.
 		c.silence(1)
 		done := make(chan error)
 		go func() { _, err := create("elected"); done <- err }()
 		synctest.Wait()
-		start := clock.System().Now()
+		start := time.Now()
 		c.elect(3)
 		require.NoError(t, <-done)
-		require.Zero(t, clock.System().Now().Sub(start))
+		require.Zero(t, time.Since(start))
 
 		// The leader stays, but its response is lost.
 		c.silence(3)
-		clock.System().AfterFunc(time.Second, func() { c.silence(0) })
+		time.AfterFunc(time.Second, func() { c.silence(0) })
 		took, err := create("lost")
 		require.NoError(t, err)
 		require.Equal(t, s.config.AttemptTimeout+proposePause, took)
@@ -242,9 +241,9 @@ func TestALostLeaderIsNotWaitedFor(t *testing.T) {
 		require.NotContains(t, err.Error(), "canceled")
 
 		// A command that is not idempotent waits for its only attempt.
-		start = clock.System().Now()
+		start = time.Now()
 		err = s.SetSetting(t.Context(), "k", "v")
-		require.Equal(t, s.config.ProposeTimeout, clock.System().Now().Sub(start))
+		require.Equal(t, s.config.ProposeTimeout, time.Since(start))
 		requireOneOutcome(t, raftlog.OutcomeUnknown, err)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.NotErrorIs(t, err, context.Canceled)
@@ -391,13 +390,13 @@ func TestCloseEndsWhatWaits(t *testing.T) {
 			go func() { errs <- f() }()
 		}
 		synctest.Wait()
-		start := clock.System().Now()
+		start := time.Now()
 		require.NoError(t, n.store.Close())
 		for range waits {
 			requireOneOutcome(t, raftlog.OutcomeRetry, <-errs)
 		}
 		require.NoError(t, n.store.Close(), "again")
-		require.Zero(t, clock.System().Now().Sub(start))
+		require.Zero(t, time.Since(start))
 		require.ErrorIs(t, n.catchUpError(), ErrClosed, "what is applied afterwards fails the group")
 		requireOneOutcome(t, raftlog.OutcomeRetry, n.store.Touch(t.Context()))
 		_, err := n.store.TopicByIncarnation(inc(1))
@@ -416,7 +415,7 @@ func TestFailedGroupMakesTheStoreUnavailable(t *testing.T) {
 		waited := make(chan error)
 		go func() { waited <- n.store.waitApplied(t.Context(), 1000) }()
 		synctest.Wait()
-		start := clock.System().Now()
+		start := time.Now()
 		cause := &raftlog.GroupFailedError{Group: 1, Cause: io.ErrShortWrite}
 		n.failGroup(cause)
 
@@ -438,7 +437,7 @@ func TestFailedGroupMakesTheStoreUnavailable(t *testing.T) {
 			require.ErrorContains(t, err, io.ErrShortWrite.Error(), what)
 			requireOneOutcome(t, raftlog.OutcomeRetry, err)
 		}
-		require.Zero(t, clock.System().Now().Sub(start), "nothing waits")
+		require.Zero(t, time.Since(start), "nothing waits")
 	})
 }
 

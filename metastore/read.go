@@ -305,7 +305,7 @@ func (s *Store) CatchingUp() string { return s.gate.missing() }
 // the call. While there is no leader, it retries until ctx ends or BarrierTimeout expires.
 // Every error has the outcome Retry.
 func (s *Store) Barrier(ctx context.Context) error {
-	bounded, cancel := clock.WithTimeout(ctx, s.config.Clock, s.config.BarrierTimeout)
+	bounded, cancel := clock.CancelAfter(ctx, s.config.BarrierTimeout)
 	defer cancel()
 
 	for {

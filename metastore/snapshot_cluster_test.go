@@ -15,7 +15,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/metastore"
@@ -180,10 +179,10 @@ func TestSnapshotsThroughBrokenStreams(t *testing.T) {
 						return s.PipeWriter.Write(b)
 					})
 				}
-				begun := clock.System().Now()
+				begun := time.Now()
 				c.start(4)
 				c.requireEqualTo(4, 1, 20)
-				require.Less(t, clock.System().Now().Sub(begun), time.Minute)
+				require.Less(t, time.Since(begun), time.Minute)
 				advance(30 * time.Second) // an idle stream times out
 				mu.Lock()
 				defer mu.Unlock()
@@ -447,7 +446,7 @@ func TestSnapshotsAreBounded(t *testing.T) {
 				return s.PipeWriter.Write(b)
 			})
 		}
-		begun := clock.System().Now()
+		begun := time.Now()
 		c.start(4)
 		broke := func() {
 			for !c.noStreams.Load() {
@@ -465,7 +464,7 @@ func TestSnapshotsAreBounded(t *testing.T) {
 		defer mu.Unlock()
 		require.Len(t, sent, 3)
 		require.GreaterOrEqual(t, sent[2], all, "it restarted from the beginning")
-		took := clock.System().Now().Sub(begun) - 120*time.Second
+		took := time.Since(begun) - 120*time.Second
 		require.Greater(t, took, time.Duration(sent[0]+sent[1]+sent[2]-4*80<<10)*time.Second/(64<<10))
 	})
 }

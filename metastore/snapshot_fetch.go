@@ -65,7 +65,7 @@ func (s *Store) fetchSnapshots() {
 				continue
 			}
 			pause = backoff.Next(pause, time.Second, maxSnapshotPause)
-			_ = clock.Sleep(s.lifetime, s.config.Clock, pause, nil) // the loop checks s.lifetime
+			_ = clock.Sleep(s.lifetime, pause, nil) // the loop checks s.lifetime
 		}
 	}
 }
@@ -118,7 +118,7 @@ func (s *Store) fetch(from raftlog.NodeID, st *staging) (_ *staging, term raftlo
 	defer stream.Close()
 	defer context.AfterFunc(ctx, func() { _ = stream.Close() })()
 
-	dog := newWatchdog(s.config.Clock, snapshotIdleTimeout, func() { cancel(errSnapshotIdle) })
+	dog := newWatchdog(snapshotIdleTimeout, func() { cancel(errSnapshotIdle) })
 	defer dog.stop()
 	defer func() {
 		if cause := context.Cause(ctx); cause != nil && errors.Is(err, errInterrupted) {

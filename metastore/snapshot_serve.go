@@ -27,7 +27,6 @@ const (
 // cluster version 3, only states agreed by a majority are served (see statehash.go).
 type sources struct {
 	store *Store
-	clock clock.Clock
 	pacer *clock.Pacer // shared by all streams
 
 	mu struct {
@@ -42,9 +41,9 @@ type sources struct {
 type heldSource struct {
 	*source
 	users int
-	drop  clock.Stopper // eviction timer, running while users is 0
-	plain bool          // the cluster version has no state hashes
-	hash  *digest       // the agreed hash, or nil
+	drop  *time.Timer // eviction timer, running while users is 0
+	plain bool        // the cluster version has no state hashes
+	hash  *digest     // the agreed hash, or nil
 }
 
 // servable reports whether h may be sent to other nodes.
@@ -53,8 +52,7 @@ func (h *heldSource) servable() bool { return h.plain || h.hash != nil }
 func newSources(s *Store) *sources {
 	return &sources{
 		store: s,
-		clock: s.config.Clock,
-		pacer: &clock.Pacer{Clock: s.config.Clock, Rate: s.config.SnapshotRate},
+		pacer: &clock.Pacer{Rate: s.config.SnapshotRate},
 	}
 }
 
@@ -77,7 +75,7 @@ func (s *sources) serve(ctx context.Context, from raftlog.NodeID, stream Stream)
 	defer cancel()
 	defer context.AfterFunc(s.store.lifetime, cancel)()
 	defer context.AfterFunc(ctx, func() { _ = stream.Close() })()
-	dog := newWatchdog(s.clock, sendTimeout, cancel)
+	dog := newWatchdog(sendTimeout, cancel)
 	defer dog.stop()
 
 	request, err := readStart(&chunkReader{r: stream}, chunkRequest, decodeSnapshotRequest)
@@ -242,7 +240,7 @@ func (s *sources) release(h *heldSource) {
 	defer s.mu.Unlock()
 	h.users--
 	if h.users == 0 && !s.mu.closed {
-		h.drop = s.clock.AfterFunc(sourceTTL, func() { s.evict(h) })
+		h.drop = time.AfterFunc(sourceTTL, func() { s.evict(h) })
 	}
 }
 
@@ -297,19 +295,18 @@ func (s *sources) close() {
 
 // watchdog calls f unless kick is called at least once per timeout.
 type watchdog struct {
-	clock clock.Clock
 	after time.Duration
 	f     func()
-	timer clock.Stopper
+	timer *time.Timer
 }
 
-func newWatchdog(c clock.Clock, after time.Duration, f func()) *watchdog {
-	return &watchdog{c, after, f, c.AfterFunc(after, f)}
+func newWatchdog(after time.Duration, f func()) *watchdog {
+	return &watchdog{after, f, time.AfterFunc(after, f)}
 }
 
 func (w *watchdog) kick() {
 	w.timer.Stop()
-	w.timer = w.clock.AfterFunc(w.after, w.f)
+	w.timer = time.AfterFunc(w.after, w.f)
 }
 
 func (w *watchdog) stop() { w.timer.Stop() }

@@ -314,7 +314,7 @@ func (h *hashes) pace(c *hashedState, bytes int) error {
 	if gone {
 		return errHashAbandoned
 	}
-	if clock.Sleep(h.store.lifetime, h.store.config.Clock, time.Duration(bytes)*time.Second/hashRate, nil) != nil {
+	if clock.Sleep(h.store.lifetime, time.Duration(bytes)*time.Second/hashRate, nil) != nil {
 		return ErrClosed
 	}
 	return nil

@@ -105,7 +105,7 @@ func (h *hashes) requestRound() {
 // the store is closed or fails.
 func (h *hashes) rounds() {
 	s := h.store
-	timer := s.config.Clock.NewTimer(s.config.StateHashInterval)
+	timer := time.NewTimer(s.config.StateHashInterval)
 	defer timer.Stop()
 
 	for {
@@ -113,7 +113,7 @@ func (h *hashes) rounds() {
 		var due <-chan time.Time
 		if s.group.Status().Role == raftlog.RoleLeaderActive {
 			timer.Reset(h.untilDue())
-			due = timer.C()
+			due = timer.C
 		}
 
 		select {
@@ -179,7 +179,7 @@ func (h *hashes) ended(outcome StateHashOutcome, detail string) {
 
 // hashRound compares the voters' state hashes once.
 func (s *Store) hashRound() (StateHashOutcome, string) {
-	ctx, cancel := clock.WithTimeout(s.lifetime, s.config.Clock, hashRound)
+	ctx, cancel := clock.CancelAfter(s.lifetime, hashRound)
 	defer cancel()
 
 	q := hashRequest{Epoch: s.Epoch()}
@@ -239,7 +239,7 @@ func (s *Store) knowsVoters(ctx context.Context, c *hashedState) (knows, changed
 		if same(now, c.at.Conf) {
 			return true, false
 		}
-		if same(now, s.machine.applied().Conf) || clock.Sleep(ctx, s.config.Clock, hashRetry, nil) != nil {
+		if same(now, s.machine.applied().Conf) || clock.Sleep(ctx, hashRetry, nil) != nil {
 			return false, true
 		}
 	}
@@ -255,7 +255,7 @@ func (s *Store) resign(why string) {
 	}
 
 	s.config.Logger.Warn("giving up metadata leadership because the local state may be corrupt", zap.String("why", why))
-	ctx, cancel := clock.WithTimeout(s.lifetime, s.config.Clock, hashRound)
+	ctx, cancel := clock.CancelAfter(s.lifetime, hashRound)
 	defer cancel()
 	if err := g.Resign(ctx); err != nil {
 		s.config.Logger.Warn("cannot transfer metadata leadership", zap.Error(err))
@@ -332,7 +332,7 @@ func (s *Store) pollHashes(ctx context.Context, t *hashTally) {
 				case <-ctx.Done():
 					return
 				}
-				if <-last || clock.Sleep(ctx, s.config.Clock, hashRetry, nil) != nil {
+				if <-last || clock.Sleep(ctx, hashRetry, nil) != nil {
 					return
 				}
 			}
@@ -373,7 +373,7 @@ func (s *Store) requestHash(ctx context.Context, q hashRequest) (hashResponse, e
 		return hashResponse{}, errUnknownVoter
 	}
 
-	ctx, cancel := clock.WithTimeout(ctx, s.config.Clock, 2*s.config.AttemptTimeout)
+	ctx, cancel := clock.CancelAfter(ctx, 2*s.config.AttemptTimeout)
 	defer cancel()
 	response, err := s.config.Caller.Call(ctx, node, MethodStateHash, q.encode())
 	if err != nil {
@@ -403,7 +403,7 @@ func (s *Store) serveStateHash(ctx context.Context, from raftlog.NodeID, request
 	case q.Epoch != a.Epoch:
 		a.Has = hashEpoch
 	default:
-		ctx, cancel := clock.WithTimeout(ctx, s.config.Clock, s.config.AttemptTimeout)
+		ctx, cancel := clock.CancelAfter(ctx, s.config.AttemptTimeout)
 		defer cancel()
 		var c *hashedState
 		c, a.Has = s.awaitHash(ctx, q)
@@ -434,7 +434,7 @@ func (s *Store) describeHashes(t *hashTally) string {
 // newer one if a round finishes within hashWait.
 func (h *hashes) acquire(ctx context.Context, r snapshotRequest) (*heldSource, error) {
 	s := h.store
-	ctx, cancel := clock.WithTimeout(ctx, s.config.Clock, hashWait)
+	ctx, cancel := clock.CancelAfter(ctx, hashWait)
 	defer cancel()
 
 	for {

@@ -41,7 +41,7 @@ func (s *Store) TopicBarrier(ctx context.Context, topics ...raftlog.Incarnation)
 // peerConfirms reports whether a linearizable read on another member shows the topics in their local states.
 func (s *Store) peerConfirms(ctx context.Context, topics []raftlog.Incarnation) bool {
 	stalled := s.config.Host != nil && s.config.Host.Stalled() > 0
-	if !stalled && clock.Sleep(ctx, s.config.Clock, askPeersAfter, nil) != nil {
+	if !stalled && clock.Sleep(ctx, askPeersAfter, nil) != nil {
 		return false
 	}
 
@@ -56,7 +56,7 @@ func (s *Store) peerConfirms(ctx context.Context, topics []raftlog.Incarnation) 
 
 	leader, _ := s.Leader()
 	for _, peer := range peersToAsk(s.Members(), s.config.Node, leader) {
-		attempt, cancel := clock.WithTimeout(ctx, s.config.Clock, s.config.AttemptTimeout)
+		attempt, cancel := clock.CancelAfter(ctx, s.config.AttemptTimeout)
 		u, err := s.fetchUpdate(attempt, peer, q)
 		cancel()
 

@@ -359,7 +359,7 @@ func (c *catchUp) pace(started time.Time, followers []*follower, done []logRead)
 
 	h := c.loop.h
 	if wait := c.pacer.next.Sub(h.cfg.Clock.Now()); wait > 0 && wait < h.cfg.Tick {
-		h.cfg.Clock.AfterFunc(wait, h.mailbox.wake)
+		time.AfterFunc(wait, h.mailbox.wake)
 	}
 }
 

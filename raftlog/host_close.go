@@ -62,7 +62,7 @@ func (h *Host) resignAll(ctx context.Context) {
 	}
 
 	limit := h.cfg.Tick * time.Duration(h.cfg.ElectionTicks+1) * time.Duration(voters+2)
-	defer h.cfg.Clock.AfterFunc(limit, cancel).Stop()
+	defer time.AfterFunc(limit, cancel).Stop()
 	for _, t := range waiting {
 		select {
 		case <-t.done:

@@ -2,10 +2,10 @@ package raftlog
 
 import (
 	"slices"
+	"time"
 
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/storage"
 )
 
@@ -17,7 +17,7 @@ import (
 // shards, which run in parallel.
 type loop struct {
 	h       *Host
-	ticker  clock.Ticker
+	ticker  *time.Ticker
 	stride  int    // its interval, in units of Config.Tick; above 1 while the host rests
 	taken   *inbox // being dispatched
 	spare   *inbox // nil while taken is set
@@ -29,7 +29,7 @@ type loop struct {
 	disk    DiskState // as last passed to the cores
 	rewinds rewinds
 
-	commitTimer     clock.Timer // for commitDelay
+	commitTimer     *time.Timer // for commitDelay
 	commitTimerRuns bool
 
 	prewriting map[*Group]int // the tick at which each running Prewrite began
@@ -100,7 +100,7 @@ type groupLoop struct {
 func newLoop(h *Host) *loop {
 	l := &loop{
 		h:             h,
-		ticker:        h.cfg.Clock.NewTicker(h.cfg.Tick),
+		ticker:        time.NewTicker(h.cfg.Tick),
 		stride:        1,
 		spare:         newInbox(h.cfg.Loops),
 		out:           newFrameSender(h.cfg.Sender, &h.stats),
@@ -117,9 +117,9 @@ func newLoop(h *Host) *loop {
 	}
 	l.shards.all = newShards(&h.cfg, l.out)
 
-	l.commitTimer = h.cfg.Clock.NewTimer(commitDelayTick)
+	l.commitTimer = time.NewTimer(commitDelayTick)
 	l.commitTimer.Stop()
-	l.links.beat = h.cfg.Clock.NewTimer(h.cfg.Tick)
+	l.links.beat = time.NewTimer(h.cfg.Tick)
 	l.links.beat.Stop()
 	l.catchUp = catchUp{loop: l, pacer: pacer{window: int(h.cfg.MaxCatchUpBytes)}}
 
@@ -135,11 +135,11 @@ func (l *loop) run() {
 		select {
 		case <-l.h.stop:
 			return
-		case <-l.ticker.C():
+		case <-l.ticker.C:
 			l.safely(l.tick)
-		case <-l.commitTimer.C():
+		case <-l.commitTimer.C:
 			l.safely(l.expireCommits)
-		case <-l.links.beat.C():
+		case <-l.links.beat.C:
 			l.safely(l.beat)
 		case <-l.h.mailbox.signal:
 		}

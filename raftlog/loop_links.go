@@ -7,8 +7,6 @@ import (
 
 	pb "go.etcd.io/raft/v3/raftpb"
 	"go.uber.org/zap"
-
-	"github.com/stelelog/stele/internal/clock"
 )
 
 // links is the loop's view of which other hosts are alive.
@@ -19,10 +17,10 @@ type links struct {
 	anyBusy bool // some peer's loop is late, as of this tick
 	anyLow  bool // some link may be limited
 
-	beat         clock.Timer  // runs while beatInterval is not 0
+	beat         *time.Timer  // runs while beatInterval is not 0
 	beatInterval atomic.Int64 // of extra heartbeats for peers with shorter timeouts, or 0
 
-	late      clock.Timer // fires if the loop misses a round of pings
+	late      *time.Timer // fires if the loop misses a round of pings
 	lastRound atomic.Pointer[[]addressedPing]
 }
 
@@ -58,7 +56,7 @@ func (l *loop) enableLinks() bool {
 	if !ks.enabled && cfg.Sleep != nil && cfg.Sleep() {
 		ks.enabled = true
 		ks.process = cfg.Rand()
-		ks.late = cfg.Clock.NewTimer(l.lateAfter())
+		ks.late = time.NewTimer(l.lateAfter())
 		l.h.wg.Go(l.pingWhileBusy)
 	}
 	return ks.enabled
@@ -203,7 +201,7 @@ func (l *loop) pingWhileBusy() {
 		select {
 		case <-h.stop:
 			return
-		case <-ks.late.C():
+		case <-ks.late.C:
 		}
 
 		if round := ks.lastRound.Load(); round != last {

@@ -47,5 +47,5 @@ func (l *loop) endRest() {
 func (l *loop) setStride(stride int) {
 	l.stride = stride
 	l.ticker.Stop()
-	l.ticker = l.h.cfg.Clock.NewTicker(time.Duration(stride) * l.h.cfg.Tick)
+	l.ticker = time.NewTicker(time.Duration(stride) * l.h.cfg.Tick)
 }

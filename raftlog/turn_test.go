@@ -6,7 +6,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -32,7 +31,7 @@ func TestOnTurn(t *testing.T) {
 
 		require.True(t, g.OnTurn(func() {
 			require.True(t, g.OnTurn(propose))
-			require.True(t, g.OnTurn(func() { <-clock.System().NewTimer(time.Second).C() }))
+			require.True(t, g.OnTurn(func() { <-time.After(time.Second) }))
 			require.True(t, g.OnTurn(tell("fourth")))
 		}))
 		require.Contains(t, <-notified, raftlog.ErrEmptyProposal.Error())
@@ -58,7 +57,7 @@ func TestOnTurnDuringShutdown(t *testing.T) {
 			require.True(t, g.OnTurn(func() {
 				called <- nil
 				g.Propose([]byte("x"), func(p raftlog.Proposal) { ended <- p.Err })
-				<-clock.System().NewTimer(time.Second).C() // only one of these fits in a turn
+				<-time.After(time.Second) // only one of these fits in a turn
 			}))
 		}
 		closed := make(chan struct{})

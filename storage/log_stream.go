@@ -5,8 +5,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"github.com/stelelog/stele/internal/clock"
 )
 
 // A busy log streams: Append copies frames into aligned blocks, and a goroutine
@@ -155,13 +153,13 @@ func (st *logStream) stopIfIdle() bool {
 // runStream writes blocks until the log is idle, closed or failed. The next Append
 // or Sync reports a failure.
 func (l *Log) runStream(wake <-chan struct{}) {
-	timer := clock.System().NewTimer(streamIdle)
+	timer := time.NewTimer(streamIdle)
 	defer timer.Stop()
 	for !l.ended.Load() {
 		select {
 		case <-wake:
 			l.writeFullBlocks()
-		case <-timer.C():
+		case <-timer.C:
 			if l.stream.stopIfIdle() {
 				_ = l.drain()
 				return

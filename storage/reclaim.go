@@ -129,9 +129,8 @@ func (r *reclaimFS) run(f unlinked) {
 // shrink truncates f in steps and returns its remaining size. It stops early if the store closes,
 // disk space runs short or a truncation fails.
 func (r *reclaimFS) shrink(f unlinked) (size int64) {
-	system := clock.System()
 	for size = f.size; size > 0 && !notify.Closed(r.closing) && mayPace(r.free(), r.waiting(), r.margin); {
-		began := system.Now()
+		began := time.Now()
 		step := min(size, reclaimStep)
 		if f.Truncate(size-step) != nil {
 			break
@@ -142,7 +141,7 @@ func (r *reclaimFS) shrink(f unlinked) (size int64) {
 		r.mu.bytes -= step
 		r.mu.Unlock()
 
-		_ = clock.Sleep(context.Background(), system, reclaimPause+system.Now().Sub(began), r.closing)
+		_ = clock.Sleep(context.Background(), reclaimPause+time.Since(began), r.closing)
 	}
 	return size
 }

@@ -44,7 +44,7 @@ func (m *Manager) awaitArchived(ctx context.Context, r *replica, before storage.
 	}
 
 	if s, err := m.archiving.State(); err == nil && s.Failure == "" {
-		ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, m.cfg.CallTimeout/2)
+		ctx, cancel := clock.CancelAfter(ctx, m.cfg.CallTimeout/2)
 		defer cancel()
 		_ = m.awaitPoint(ctx) // the hold shows the result
 	}
@@ -63,7 +63,7 @@ func (m *Manager) saveBefore(ctx context.Context, t *metastore.Topic, deletes bo
 		return
 	}
 
-	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, archiving.Patience(ctx, min(m.cfg.CallTimeout/2, maxSaveWait)))
+	ctx, cancel := clock.CancelAfter(ctx, archiving.Patience(ctx, min(m.cfg.CallTimeout/2, maxSaveWait)))
 	defer cancel()
 
 	save := m.save
@@ -134,7 +134,6 @@ func (m *Manager) askToSave(ctx context.Context, r archiving.Save) (err error) {
 func (m *Manager) awaitPoint(ctx context.Context) error {
 	var ticket archiving.Ticket
 	return request.ReadError(request.Retrier{
-		Clock: m.cfg.Clock,
 		Again: request.NotRefused,
 		Life:  m.lifetime,
 	}.Do(ctx, func() error {
@@ -179,7 +178,7 @@ func (m *Manager) serveArchiving(ctx context.Context, req []byte) []byte {
 	var response []byte
 	var err error
 	if r, ok := archiving.DecodeSave(req); ok {
-		ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, maxSaveWait)
+		ctx, cancel := clock.CancelAfter(ctx, maxSaveWait)
 		defer cancel()
 		err = m.save(ctx, r)
 	} else {

@@ -24,7 +24,7 @@ func (m *Manager) call(ctx context.Context, to storage.NodeID, method string, re
 	}
 
 	timeout := m.cfg.CallTimeout + extra
-	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, timeout)
+	ctx, cancel := clock.CancelAfter(ctx, timeout)
 	defer cancel()
 
 	var response []byte
@@ -79,7 +79,7 @@ func (m *Manager) sendAndListen(ctx context.Context, to storage.NodeID, method s
 	case <-done:
 	case <-ctx.Done():
 		if errors.Is(context.Cause(ctx), context.DeadlineExceeded) {
-			m.cfg.Clock.AfterFunc(route.AvoidSilentFor, stop)
+			time.AfterFunc(route.AvoidSilentFor, stop)
 			return nil, raftlog.Unknown(ctx.Err())
 		}
 		stop()

@@ -124,7 +124,7 @@ func (m *Manager) cleanupTarget(ctx context.Context, name string, changes ...fun
 // has, so that the caller's next read sees it.
 func (m *Manager) syncReplica(ctx context.Context, a address) {
 	if r := m.replica(a); r != nil {
-		ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, producer.FirstAttempt)
+		ctx, cancel := clock.CancelAfter(ctx, producer.FirstAttempt)
 		defer cancel()
 		_, _ = r.Group.ReadIndex(ctx)
 	}
@@ -241,7 +241,7 @@ func (m *Manager) serveCompact(ctx context.Context, r *replica, o offsets, targe
 		return 0, err
 	}
 
-	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, min(m.cfg.CallTimeout/2, producer.FirstAttempt))
+	ctx, cancel := clock.CancelAfter(ctx, min(m.cfg.CallTimeout/2, producer.FirstAttempt))
 	defer cancel()
 
 	l := m.enableCompaction(r)
@@ -297,7 +297,7 @@ func (m *Manager) serveRoll(ctx context.Context, r *replica, ifDue bool) (storag
 	if ifDue {
 		step := m.erasureStep()
 		last := r.rolled.Load()
-		now := clock.System().Now()
+		now := time.Now()
 		age, err := r.part.CommandAge()
 		due := step != 0 && age >= step
 		rolledRecently := last != nil && now.Sub(*last) < step/2

@@ -86,7 +86,7 @@ func (l *compactedLog) Facts() (compact.Facts, error) {
 }
 
 func (l *compactedLog) Expire(ctx context.Context, before storage.Offset) error {
-	ctx, cancel := clock.WithTimeout(ctx, l.m.cfg.Clock, l.m.cfg.CallTimeout)
+	ctx, cancel := clock.CancelAfter(ctx, l.m.cfg.CallTimeout)
 	defer cancel()
 	return l.m.commit(ctx, l.r, batch.NewExpire(l.r.Incarnation, before, false, l.r.now()))
 }
@@ -106,7 +106,7 @@ func (l *compactedLog) mayFinish(ctx context.Context) error {
 }
 
 func (l *compactedLog) Propose(ctx context.Context, c compact.Command) error {
-	ctx, cancel := clock.WithTimeout(ctx, l.m.cfg.Clock, l.m.cfg.CallTimeout)
+	ctx, cancel := clock.CancelAfter(ctx, l.m.cfg.CallTimeout)
 	defer cancel()
 
 	if c.Op == compact.OpFinish {

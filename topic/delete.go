@@ -143,7 +143,7 @@ func (d *deleter) seal(ctx context.Context, name string, a address, p metastore.
 
 // persist repeats an idempotent request to a partition until it succeeds or ctx ends.
 func (d *deleter) persist(ctx context.Context, what string, p metastore.Partition, attempt func() error) error {
-	if err := (request.Retrier{Clock: d.cfg.Clock, Again: request.Always, Life: d.m.lifetime}).Do(ctx, attempt); err != nil {
+	if err := (request.Retrier{Again: request.Always, Life: d.m.lifetime}).Do(ctx, attempt); err != nil {
 		return raftlog.Unknown(fmt.Errorf("%s/%d: %w", what, p.Index, err))
 	}
 	return nil
@@ -201,7 +201,7 @@ func (d *deleter) run() {
 	hidden := hiddenParts{}
 	var cursor metastore.TopicCursor
 
-	clock.Loop(d.lifetime, d.cfg.Clock, d.cfg.Meta.CaughtUp(), func() clock.Wake {
+	clock.Loop(d.lifetime, d.cfg.Meta.CaughtUp(), func() clock.Wake {
 		_, changed := d.cfg.Meta.Watch()
 		changes, _ := d.cfg.Meta.TopicChanges(&cursor)
 		for _, c := range changes {

@@ -286,7 +286,7 @@ func (c *removalCheck) serveLeft(ctx context.Context, r *replica, _ byte, body [
 		return nil, err
 	}
 
-	ctx, cancel := clock.WithTimeout(ctx, c.cfg.Clock, c.cfg.CallTimeout)
+	ctx, cancel := clock.CancelAfter(ctx, c.cfg.CallTimeout)
 	defer cancel()
 	left, err := r.left(ctx, g, id, end)
 	if err != nil {

@@ -108,7 +108,6 @@ func (h extHost) Call(ctx context.Context, q ext.Request) ([]byte, error) {
 	}
 
 	retrier := request.Retrier{
-		Clock:    m.cfg.Clock,
 		Again:    request.NoEffect,
 		Writes:   q.Writes,
 		Life:     m.lifetime,

@@ -213,14 +213,14 @@ func (l *extLeader) Fetch(from storage.Offset, maxBytes int) ([]byte, error) {
 // supervise periodically starts the feature servers that no request has started on this node's
 // leaders. The next pass retries whatever fails.
 func (h extHost) supervise() {
-	ticker := h.m.cfg.Clock.NewTicker(superviseEvery)
+	ticker := time.NewTicker(superviseEvery)
 	defer ticker.Stop()
 
 	var rota local.Rota[*replica]
 	var led <-chan struct{}
 	for pass := 0; ; pass++ {
 		select {
-		case <-ticker.C():
+		case <-ticker.C:
 		case <-h.m.lifetime.Done():
 			return
 		}
@@ -276,7 +276,7 @@ func (l *extLeader) Append(ctx context.Context, encoded, span []byte) error {
 	clause := batch.ClauseRelay
 	if l.id == ext.Fanout {
 		clause = batch.ClauseFanout
-	} else if err := l.replica.deliveries.Wait(ctx, l.m.cfg.Clock); err != nil {
+	} else if err := l.replica.deliveries.Wait(ctx); err != nil {
 		return err
 	}
 

@@ -168,7 +168,7 @@ func newManager(cfg Config) *Manager {
 	m.trace = m.cfg.Trace.internal()
 	m.propagator = m.cfg.propagator()
 	m.producers = m.newProducers()
-	m.sender = send.New(cfg.Clock, cfg.CallTimeout)
+	m.sender = send.New(cfg.CallTimeout)
 	m.sender.Problems = cfg.Problems
 	m.sender.Limit = cfg.limit()
 	m.forwarded = m.server.newForwardServer()
@@ -310,7 +310,7 @@ func (m *Manager) caughtUp(ctx context.Context) error {
 	default:
 	}
 
-	bounded, cancel := clock.WithTimeout(ctx, m.cfg.Clock, m.cfg.CallTimeout)
+	bounded, cancel := clock.CancelAfter(ctx, m.cfg.CallTimeout)
 	defer cancel()
 	select {
 	case <-m.cfg.Meta.CaughtUp():
@@ -363,8 +363,8 @@ func (m *Manager) startWorkers() {
 		Env:           m.env,
 		Buffers:       &m.buffers,
 		CheckSnapshot: partition.CheckSnapshot,
-		In:            &clock.Pacer{Clock: c.Clock, Rate: c.FillBytesPerSecond},
-		Out:           &clock.Pacer{Clock: c.Clock, Rate: c.FillBytesPerSecond},
+		In:            &clock.Pacer{Rate: c.FillBytesPerSecond},
+		Out:           &clock.Pacer{Rate: c.FillBytesPerSecond},
 	}
 	m.repairer = &repair.Repairer{
 		Env:             m.env,
@@ -375,7 +375,7 @@ func (m *Manager) startWorkers() {
 
 	if c.Meta.IsMirror() { // no reconciler drops the cached state of deleted topics
 		m.running.Go(func() {
-			clock.Loop(m.lifetime, c.Clock, nil, func() clock.Wake {
+			clock.Loop(m.lifetime, nil, func() clock.Wake {
 				_, changed := c.Meta.Watch()
 				m.keep(m.alive)
 				return clock.Wake{On: changed}

@@ -174,7 +174,7 @@ var ErrNoMajority = raftlog.Retry(errors.New("topic: the partition has no majori
 // (Refused), or ErrNoMajority (Retry).
 func (m *Manager) MoveReplica(ctx context.Context, at TopicPartition, from, to raftlog.NodeID) error {
 	// The planner may change the partition's preferred leader between the checks and the proposal.
-	retrier := request.Retrier{Clock: m.cfg.Clock, Again: request.On(metastore.ErrStale), Patience: m.cfg.CallTimeout}
+	retrier := request.Retrier{Again: request.On(metastore.ErrStale), Patience: m.cfg.CallTimeout}
 	return m.perform(ctx, func(ctx context.Context) error {
 		return retrier.Do(ctx, func() error { return m.moveReplica(ctx, at, from, to) })
 	}, "move %v from %s to %s", at, m.nameOf(from), m.nameOf(to))

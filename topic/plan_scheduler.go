@@ -57,8 +57,8 @@ func (s *moveScheduler) run() {
 	defer s.noRoomInZone.End()
 
 	var memo planMemo
-	clock.Loop(s.lifetime, s.cfg.Clock, s.cfg.Meta.CaughtUp(), func() clock.Wake {
-		if clock.Sleep(s.lifetime, s.cfg.Clock, planAfter, nil) != nil {
+	clock.Loop(s.lifetime, s.cfg.Meta.CaughtUp(), func() clock.Wake {
+		if clock.Sleep(s.lifetime, planAfter, nil) != nil {
 			return clock.Wake{}
 		}
 
@@ -69,7 +69,7 @@ func (s *moveScheduler) run() {
 		wake := clock.Wake{On: changed, Or: elected, After: nextLost}
 
 		if leader != s.cfg.Node {
-			s.losses.Observe(members, lost, clock.System().Now()) // it may be the next leader
+			s.losses.Observe(members, lost, time.Now()) // it may be the next leader
 			s.outlook.Store(nil)
 			s.noRoomInZone.End()
 			memo = planMemo{}
@@ -97,7 +97,7 @@ func (s *moveScheduler) plan(memo *planMemo) error {
 		return nil
 	}
 
-	if now := clock.System().Now(); now.Sub(memo.awaited) >= disksEvery {
+	if now := time.Now(); now.Sub(memo.awaited) >= disksEvery {
 		memo.awaited = now
 		s.measure(memo, disksWait)
 		s.measureLag(memo)
@@ -111,11 +111,11 @@ func (s *moveScheduler) plan(memo *planMemo) error {
 	}
 
 	// Logs and disks may have grown since they were measured.
-	if len(moves) > 0 && clock.System().Now().Sub(memo.measured) >= planEvery {
+	if len(moves) > 0 && time.Since(memo.measured) >= planEvery {
 		s.measure(memo, disksWaitBeforeMove)
 	}
 
-	ctx, cancel := clock.WithTimeout(s.lifetime, s.cfg.Clock, s.cfg.CallTimeout)
+	ctx, cancel := clock.CancelAfter(s.lifetime, s.cfg.CallTimeout)
 	defer cancel()
 	if err := s.cfg.Meta.Barrier(ctx); err != nil {
 		return err
@@ -169,7 +169,7 @@ func (s *moveScheduler) measure(memo *planMemo, timeout time.Duration) {
 		memo.settled = false
 	}
 	memo.disks = disks
-	memo.measured = clock.System().Now()
+	memo.measured = time.Now()
 }
 
 // measureLag updates which replicas have fallen behind. That matters only while a disk is full.
@@ -189,7 +189,7 @@ func (s *moveScheduler) measureLag(memo *planMemo) {
 		return
 	}
 
-	ctx, cancel := clock.WithTimeout(s.lifetime, s.cfg.Clock, disksWait)
+	ctx, cancel := clock.CancelAfter(s.lifetime, disksWait)
 	defer cancel()
 	status.Source{Node: s.cfg.Node, Local: s.report, Call: s.cfg.Caller.Call}.Gather(ctx, live)
 
@@ -255,11 +255,11 @@ func (s *moveScheduler) planned(memo *planMemo) (moves []PlannedMove, leaders []
 		stuck:   s.mover.StuckMoves(),
 		disks:   memo.disks,
 		behind:  memo.behind,
-		zoneDue: memo.zonesDue(members, clock.System().Now()),
+		zoneDue: memo.zonesDue(members, time.Now()),
 		leaders: !s.cfg.NoHandBack && meta.ClusterVersion() >= since.LeaderBalance,
 	}
 	policy.lost, _ = s.lostNodes(members)
-	policy.delayed = s.losses.Observe(members, policy.lost, clock.System().Now())
+	policy.delayed = s.losses.Observe(members, policy.lost, time.Now())
 	standings := s.cfg.Briefs.Standings(members)
 
 	if memo.holdsFor(members, policy) && maps.Equal(memo.standings, standings) {

@@ -12,7 +12,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -79,8 +78,8 @@ func (g *flakyGroup) step(n int) error {
 
 // pause lets virtual time pass.
 func pause(d time.Duration) {
-	t := clock.System().NewTimer(d)
-	<-t.C()
+	t := time.NewTimer(d)
+	<-t.C
 }
 
 // produced records the positions acknowledged to producers.

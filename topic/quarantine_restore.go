@@ -375,7 +375,7 @@ func (rs *restore) appendAll(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { // ctx may have ended, so wait for batches in flight with a fresh timeout
-		closing, cancel := clock.WithTimeout(context.WithoutCancel(ctx), rs.m.cfg.Clock, rs.m.cfg.CallTimeout)
+		closing, cancel := clock.CancelAfter(context.WithoutCancel(ctx), rs.m.cfg.CallTimeout)
 		defer cancel()
 		_ = rs.producer.Close(closing)
 	}()
@@ -515,7 +515,7 @@ func sameRecord(a, b *Record) bool {
 // append appends one batch of records, retrying while the outcome is Retry.
 func (rs *restore) append(ctx context.Context, p *RestoredPartition, records []Record) error {
 	var at []Position
-	err := request.Retrier{Clock: rs.m.cfg.Clock, Again: request.NoEffect, Life: rs.m.lifetime}.Do(ctx, func() (err error) {
+	err := request.Retrier{Again: request.NoEffect, Life: rs.m.lifetime}.Do(ctx, func() (err error) {
 		at, err = rs.copier.Append(ctx, p.Partition, records)
 		return err
 	})

@@ -52,7 +52,7 @@ func (r *Reader) fetch(ctx context.Context, maxBytes int) (partition.Fetched, er
 // retry repeats attempt until it succeeds or its error is final, ctx ends, or the reader or its
 // topic is closed.
 func (r *Reader) retry(ctx context.Context, attempt func() error) error {
-	retrier := request.Retrier{Clock: r.m.cfg.Clock, Again: func(err error) bool { return !final(err) }, Life: r.lifetime}
+	retrier := request.Retrier{Again: func(err error) bool { return !final(err) }, Life: r.lifetime}
 	return retrier.Do(ctx, func() error {
 		if err := r.closed(ctx); err != nil {
 			return err
@@ -147,9 +147,9 @@ func (r *Reader) fetchLocal(ctx context.Context, req partition.FetchRequest) (pa
 		return partition.Fetched{}, ErrNoReplica
 	}
 
-	timer := r.m.cfg.Clock.NewTimer(localReplicaWait)
+	timer := time.NewTimer(localReplicaWait)
 	defer timer.Stop()
-	ctx, cancel := clock.WithTimeout(ctx, r.m.cfg.Clock, r.m.cfg.FetchWait)
+	ctx, cancel := clock.CancelAfter(ctx, r.m.cfg.FetchWait)
 	defer cancel()
 
 	for {
@@ -172,7 +172,7 @@ func (r *Reader) fetchLocal(ctx context.Context, req partition.FetchRequest) (pa
 
 		select {
 		case <-changed:
-		case <-timer.C():
+		case <-timer.C:
 			r.behind = true
 			return partition.Fetched{}, err
 		case <-ctx.Done():
@@ -303,7 +303,7 @@ func (r *Reader) offsetsLocal(ctx context.Context, q query, wait time.Duration) 
 		return offsets{}, request.ErrUndeleting
 	}
 
-	ctx, cancel := clock.WithTimeout(ctx, r.m.cfg.Clock, wait)
+	ctx, cancel := clock.CancelAfter(ctx, wait)
 	defer cancel()
 	o, err := replica.offsets(ctx, q.linearizable)
 	if err == nil && q.searches {

@@ -193,7 +193,7 @@ func (l *tapLog) awaitRemote(ctx context.Context, local *replica, offset storage
 
 // awaitEnd returns the offsets of r once it ends after offset, or after wait.
 func (m *Manager) awaitEnd(ctx context.Context, r *replica, offset storage.Offset, wait time.Duration) (offsets, error) {
-	timer := m.cfg.Clock.NewTimer(wait)
+	timer := time.NewTimer(wait)
 	defer timer.Stop()
 
 	for {
@@ -208,7 +208,7 @@ func (m *Manager) awaitEnd(ctx context.Context, r *replica, offset storage.Offse
 
 		select {
 		case <-changed:
-		case <-timer.C():
+		case <-timer.C:
 			return o, nil
 		case <-ctx.Done():
 			return offsets{}, request.ReadError(ctx.Err())
@@ -286,7 +286,7 @@ func (l *tapLog) fetch(ctx context.Context, node storage.NodeID, req partition.F
 		return partition.Fetched{}, ErrNoReplica
 	}
 
-	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, localReplicaWait)
+	ctx, cancel := clock.CancelAfter(ctx, localReplicaWait)
 	defer cancel()
 	buf := m.buffers.Get()
 	defer m.buffers.Put(buf)

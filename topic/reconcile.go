@@ -88,7 +88,7 @@ func (rc *reconciler) run() {
 	rc.heldIDs = map[storage.Incarnation]map[storage.ReplicaID]bool{}
 
 	var failed <-chan struct{}
-	clock.Loop(rc.m.lifetime, rc.m.cfg.Clock, rc.m.cfg.Meta.CaughtUp(), func() clock.Wake {
+	clock.Loop(rc.m.lifetime, rc.m.cfg.Meta.CaughtUp(), func() clock.Wake {
 		_, changed := rc.m.cfg.Meta.Watch()
 		previous := failed
 		failed = rc.m.needsPass.Wait()

@@ -124,7 +124,7 @@ func (rc *reconciler) endFills(i storage.Incarnation) {
 // install resets a replica to its copied log and closes it, so that this pass reopens it. It
 // reports whether f can be discarded.
 func (rc *reconciler) install(ctx context.Context, f *fill) bool {
-	ctx, cancel := clock.WithTimeout(ctx, rc.m.cfg.Clock, installWait)
+	ctx, cancel := clock.CancelAfter(ctx, installWait)
 	defer cancel()
 
 	var installed bool

@@ -102,7 +102,7 @@ func (rc *reconciler) quarantineForeign(ctx context.Context, d *topicDir, marker
 	}
 	rc.endFills(d.Incarnation)
 
-	ctx, cancel := clock.WithTimeout(ctx, rc.m.cfg.Clock, installWait)
+	ctx, cancel := clock.CancelAfter(ctx, installWait)
 	defer cancel()
 	if err := d.eachReplica(func(id storage.ReplicaID) error { return rc.m.cfg.Host.CloseGroup(ctx, id) }); err != nil {
 		return err

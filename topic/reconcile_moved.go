@@ -139,7 +139,7 @@ func (rc *reconciler) noteUnwritten(dead map[storage.ReplicaID]*replica) {
 // writeOut stops a replica and flushes its committed entries, which the journal drops once it
 // is detached. r is nil if it is not open. After an error the journal still has the entries.
 func (rc *reconciler) writeOut(ctx context.Context, id storage.ReplicaID, h heldReplica, r *replica) error {
-	ctx, cancel := clock.WithTimeout(ctx, rc.m.cfg.Clock, closeWait)
+	ctx, cancel := clock.CancelAfter(ctx, closeWait)
 	defer cancel()
 
 	if r != nil {

@@ -47,7 +47,7 @@ func (rc *reconciler) closeFailed(ctx context.Context, assigned []metastore.Node
 		slots <- struct{}{}
 		group.Go(func() {
 			defer func() { <-slots }()
-			ctx, cancel := clock.WithTimeout(ctx, rc.m.cfg.Clock, closeWait)
+			ctx, cancel := clock.CancelAfter(ctx, closeWait)
 			defer cancel()
 			errs[i] = rc.m.cfg.Host.CloseGroup(ctx, r.ID)
 		})
@@ -280,7 +280,7 @@ func (rc *reconciler) restored(ctx context.Context, s *lostLog) bool {
 		return false
 	}
 
-	ctx, cancel := clock.WithTimeout(ctx, rc.m.cfg.Clock, installWait)
+	ctx, cancel := clock.CancelAfter(ctx, installWait)
 	defer cancel()
 
 	err := rc.m.cfg.Host.RestoreLog(ctx, s.r.ID, f.Begin, f.Cut.Term)

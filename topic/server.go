@@ -208,7 +208,7 @@ func (s *server) serveFetch(ctx context.Context, r *replica, _ byte, body []byte
 
 	call.MaxBytes = s.cfg.limit().Half(call.MaxBytes)
 	wait := min(time.Duration(call.waitMillis)*time.Millisecond, s.cfg.FetchWait)
-	ctx, cancel := clock.WithTimeout(ctx, s.cfg.Clock, wait)
+	ctx, cancel := clock.CancelAfter(ctx, wait)
 	defer cancel()
 	buf := s.m.buffers.Get()
 	defer s.m.buffers.Put(buf)
@@ -372,7 +372,7 @@ func checkSource(r *local.Replica, from raftlog.NodeID, q wire.FillRequest) erro
 }
 
 func (s *server) newForwardServer() *forward.Server {
-	return &forward.Server{Clock: s.cfg.Clock, Keep: s.cfg.CallTimeout, Done: s.m.lifetime.Done(), Submit: s.submitForwarded}
+	return &forward.Server{Keep: s.cfg.CallTimeout, Done: s.m.lifetime.Done(), Submit: s.submitForwarded}
 }
 
 // submitForwarded starts to append one batch of a forward request.
@@ -433,7 +433,7 @@ func (s *server) reportRefusal(r *replica, to forward.Reporter) {
 	}
 
 	s.m.running.Go(func() {
-		ctx, cancel := clock.WithTimeout(s.m.lifetime, s.cfg.Clock, s.cfg.CallTimeout)
+		ctx, cancel := clock.CancelAfter(s.m.lifetime, s.cfg.CallTimeout)
 		defer cancel()
 		to.Report(resultOf(partition.Ack{Err: cmp.Or(s.m.refusal(ctx, r), request.ErrUndeleting)}))
 	})

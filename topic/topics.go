@@ -159,7 +159,7 @@ func (m *Manager) awaitLeader(ctx context.Context, a address, p metastore.Partit
 			var other *raftlog.NotLeaderError
 			errors.As(err, &other)
 			m.routes.Failed(a, p, node, m.cfg.Clock.Now(), request.IsUnknown(err), other)
-			b.Wait(ctx, m.cfg.Clock, known)
+			b.Wait(ctx, known)
 		}
 
 		if ctx.Err() != nil {
@@ -171,7 +171,7 @@ func (m *Manager) awaitLeader(ctx context.Context, a address, p metastore.Partit
 // leads returns nil if node responds within timeout that it serves the partition, which
 // requires a leader.
 func (m *Manager) leads(ctx context.Context, node storage.NodeID, a address, timeout time.Duration) error {
-	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, timeout)
+	ctx, cancel := clock.CancelAfter(ctx, timeout)
 	defer cancel()
 	response, err := m.call(ctx, node, wire.MethodOffsets, a.Append(nil, 0), 0)
 	if err == nil {

@@ -54,9 +54,9 @@ func (m *Manager) transferLeadership(ctx context.Context, at TopicPartition, to 
 		return err
 	}
 
-	bounded, cancel := clock.WithTimeout(ctx, m.cfg.Clock, m.cfg.CallTimeout)
+	bounded, cancel := clock.CancelAfter(ctx, m.cfg.CallTimeout)
 	defer cancel()
-	return request.Retrier{Clock: m.cfg.Clock, Again: missedLeader}.Do(bounded, func() error { return m.tryTransfer(bounded, a, p, r) })
+	return request.Retrier{Again: missedLeader}.Do(bounded, func() error { return m.tryTransfer(bounded, a, p, r) })
 }
 
 // missedLeader reports whether a request did not reach the partition's leader.

@@ -440,7 +440,7 @@ type unfinished struct {
 
 // tryFinish takes the next step of an unfinished deletion or undelete.
 func (d *deleter) tryFinish(t *metastore.Topic) {
-	ctx, cancel := clock.WithTimeout(d.lifetime, d.cfg.Clock, finishTry)
+	ctx, cancel := clock.CancelAfter(d.lifetime, finishTry)
 	defer cancel()
 
 	var err error

@@ -209,7 +209,7 @@ func (p *proof) holds(secrets []secret, current *credentials, now time.Time) boo
 // review closes the connections whose credentials were withdrawn, until Close. It is separate from
 // watch because a reload may block.
 func (t *TCP) review() {
-	for sleep(t.ctx, t.ctx, t.cfg.Clock, reviewEvery) {
+	for sleep(t.ctx, t.ctx, reviewEvery) {
 		// List the connections before loading the credentials. A connection that is opened later
 		// may have proved a credential that is newer than those loaded here.
 		conns := t.openConns()

@@ -22,7 +22,6 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/platform"
 	"github.com/stelelog/stele/transport"
@@ -113,14 +112,14 @@ func TestTCPFlood(t *testing.T) {
 			start(t, a, "a", &host{})
 			start(t, b, "b", &host{frame: func(transport.Peer, transport.Class, []byte) { frames.Add(1) }})
 			work := func(n int) time.Duration {
-				began := clock.System().Now()
+				began := time.Now()
 				ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 				defer cancel()
 				a.Send(b.Addr(), transport.Append, []byte("frame"))
 				got, err := a.Call(ctx, b.Addr(), "m", fmt.Append(nil, n))
 				require.NoError(t, err)
 				require.Equal(t, fmt.Sprint(n), string(got))
-				return clock.System().Now().Sub(began)
+				return time.Since(began)
 			}
 			work(-1)
 			for frames.Load() == 0 {
@@ -151,12 +150,12 @@ func TestTCPFlood(t *testing.T) {
 				}
 				// Each stream needs a new connection.
 				visits++
-				began := clock.System().Now()
+				began := time.Now()
 				s, err := a.OpenStream(t.Context(), b.Addr(), "s")
 				if err != nil {
 					late++
 					// On an overloaded machine the handshake may have timed out.
-					if clock.System().Now().Sub(began) < handshake {
+					if time.Since(began) < handshake {
 						require.Equal(t, "127.0.0.1", c.from, "pushed out by strangers from elsewhere: %v", err)
 					}
 					continue
@@ -206,10 +205,10 @@ func openFiles() int {
 
 // pause sleeps between polls.
 func pause(t *testing.T, d time.Duration) {
-	timer := clock.System().NewTimer(d)
+	timer := time.NewTimer(d)
 	defer timer.Stop()
 	select {
-	case <-timer.C():
+	case <-timer.C:
 	case <-t.Context().Done():
 	}
 }

@@ -9,7 +9,6 @@ import (
 
 	"github.com/stretchr/testify/assert"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/transport"
 )
 
@@ -21,7 +20,7 @@ func TestTCPHerd(t *testing.T) {
 	few := func(c *transport.TCPConfig) { c.MaxHandshakes = 8 }
 	b := loopback(t, "127.0.0.1:0", ca.load(t, "b"), withSecret, few)
 	start(t, b, "b", &host{})
-	began := clock.System().Now()
+	began := time.Now()
 	var all sync.WaitGroup
 	for n := range herd {
 		name := fmt.Sprint("a", n)
@@ -45,5 +44,5 @@ func TestTCPHerd(t *testing.T) {
 		})
 	}
 	all.Wait()
-	t.Logf("%d connections in %v, %d tries refused", b.Stats().Accepted, clock.System().Now().Sub(began), b.Stats().Refused)
+	t.Logf("%d connections in %v, %d tries refused", b.Stats().Accepted, time.Since(began), b.Stats().Refused)
 }

@@ -18,7 +18,6 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/testkit/pipenet"
 	"github.com/stelelog/stele/transport"
 )
@@ -155,7 +154,7 @@ func TestTCPHostilePeers(t *testing.T) {
 				friends := reached.Load()
 				began := node.Stats()
 				probeAddr := func() {
-					now := clock.System().Now()
+					now := time.Now()
 					heard := &readRecorder{Conn: p.dialRaw(t, "evil", "a:1")}
 					var talking sync.WaitGroup
 					talking.Go(func() {
@@ -178,7 +177,7 @@ func TestTCPHostilePeers(t *testing.T) {
 						_, _ = io.Copy(io.Discard, heard)
 					}
 					talking.Wait()
-					took := clock.System().Now().Sub(now)
+					took := time.Since(now)
 					if !c.waits {
 						require.Zero(t, took)
 					} else {

@@ -10,8 +10,6 @@ import (
 	"time"
 
 	"go.uber.org/zap"
-
-	"github.com/stelelog/stele/internal/clock"
 )
 
 // DefaultMaxFrame is the default size limit of a frame, request or response, in bytes.
@@ -259,9 +257,9 @@ func (in *inbox) run(h guarded) {
 			case <-in.m.ctx.Done():
 			}
 		case wait > 0:
-			t := in.m.net.clk.NewTimer(wait)
+			t := time.NewTimer(wait)
 			select {
-			case <-t.C():
+			case <-t.C:
 			case <-in.wake: // a new frame may be due earlier
 			case <-in.m.ctx.Done():
 			}
@@ -320,19 +318,19 @@ func (in *inbox) deliver(h guarded, d delivery) {
 
 // sleepUntil waits until t. It returns false if ctx is done or m is closed first.
 func (m *Memory) sleepUntil(ctx context.Context, t time.Time) bool {
-	return sleep(ctx, m.ctx, m.net.clk, t.Sub(m.net.clk.Now()))
+	return sleep(ctx, m.ctx, t.Sub(m.net.clk.Now()))
 }
 
 // sleep waits for d. It returns false if either context is done first.
-func sleep(a, b context.Context, clk clock.Clock, d time.Duration) bool {
+func sleep(a, b context.Context, d time.Duration) bool {
 	if d <= 0 {
 		return a.Err() == nil && b.Err() == nil
 	}
 
-	t := clk.NewTimer(d)
+	t := time.NewTimer(d)
 	defer t.Stop()
 	select {
-	case <-t.C():
+	case <-t.C:
 		return true
 	case <-a.Done():
 	case <-b.Done():

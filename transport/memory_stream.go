@@ -7,8 +7,6 @@ import (
 	"io"
 	"sync"
 	"time"
-
-	"github.com/stelelog/stele/internal/clock"
 )
 
 const (
@@ -31,9 +29,9 @@ type memConn struct {
 	cancelServer context.CancelFunc
 
 	mu           sync.Mutex
-	why          error         // set once, before severed closes
-	stopWatching func() bool   // stops watching the client's context
-	deadline     clock.Stopper // guarded by net.mu; started when the link is cut
+	why          error       // set once, before severed closes
+	stopWatching func() bool // stops watching the client's context
+	deadline     *time.Timer // guarded by net.mu; started when the link is cut
 }
 
 func (c *memConn) otherThan(m *Memory) *Memory {
@@ -61,7 +59,7 @@ func (c *memConn) startCutTimerLocked() {
 		c.deadline.Stop()
 	}
 
-	c.deadline = c.net.clk.AfterFunc(memPeerTimeout, func() {
+	c.deadline = time.AfterFunc(memPeerTimeout, func() {
 		c.net.mu.Lock()
 		cut := c.isCutLocked()
 		c.net.mu.Unlock()
@@ -230,8 +228,8 @@ func (s *memStream) Read(b []byte) (int, error) {
 			waitFor(s, s.in.readable)
 			continue
 		}
-		t := s.c.net.clk.NewTimer(wait)
-		waitFor(s, t.C())
+		t := time.NewTimer(wait)
+		waitFor(s, t.C)
 		t.Stop()
 	}
 }

@@ -13,7 +13,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/transport"
 )
 
@@ -30,10 +29,10 @@ func simulated(t *testing.T, seed uint64, f transport.Faults, count int, every t
 		n := transport.NewNetwork(seed, nil)
 		n.SetFaults(f)
 		a, b := n.Transport("a"), n.Transport("b")
-		began := clock.System().Now()
+		began := time.Now()
 		start(t, a, "a", &host{})
 		start(t, b, "b", &host{frame: func(_ transport.Peer, _ transport.Class, frame []byte) {
-			got = append(got, arrival{binary.BigEndian.Uint32(frame), clock.System().Now().Sub(began)})
+			got = append(got, arrival{binary.BigEndian.Uint32(frame), time.Since(began)})
 		}})
 		for i := range count {
 			a.Send("b", transport.Append, append(binary.BigEndian.AppendUint32(nil, uint32(i)), make([]byte, 60)...))
@@ -48,7 +47,7 @@ func simulated(t *testing.T, seed uint64, f transport.Faults, count int, every t
 // pass advances virtual time.
 func pass(d time.Duration) {
 	if d > 0 {
-		<-clock.System().NewTimer(d).C()
+		time.Sleep(d)
 	}
 	synctest.Wait()
 }
@@ -147,13 +146,13 @@ func TestMemoryCutsOneWay(t *testing.T) {
 
 		silent := func(from, to string, executed int) {
 			n.Cut(from, to)
-			before, began := calls, clock.System().Now()
+			before, began := calls, time.Now()
 			ctx, cancel := context.WithTimeout(context.Background(), 3*time.Second)
 			defer cancel()
 			_, err := a.Call(ctx, "b", "m", nil)
 			require.ErrorIs(t, err, transport.ErrInterrupted)
 			require.ErrorIs(t, err, context.DeadlineExceeded)
-			require.Equal(t, 3*time.Second, clock.System().Now().Sub(began))
+			require.Equal(t, 3*time.Second, time.Since(began))
 			require.Equal(t, executed, calls-before)
 			n.HealAll()
 		}
@@ -171,14 +170,14 @@ func TestMemoryCallWithoutDeadlineEnds(t *testing.T) {
 		a, b := n.Transport("a"), n.Transport("b")
 		start(t, a, "a", &host{})
 		start(t, b, "b", &host{})
-		began := clock.System().Now()
+		began := time.Now()
 		_, err := a.Call(context.Background(), "b", "m", nil)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
-		require.Equal(t, transport.DefaultCallTimeout, clock.System().Now().Sub(began))
+		require.Equal(t, transport.DefaultCallTimeout, time.Since(began))
 		n.SetFaults(transport.Faults{Corrupt: 1})
 		_, err = a.Call(context.Background(), "b", "m", nil)
 		require.ErrorIs(t, err, transport.ErrInterrupted)
-		require.Equal(t, transport.DefaultCallTimeout, clock.System().Now().Sub(began), "a broken connection is known at once")
+		require.Equal(t, transport.DefaultCallTimeout, time.Since(began), "a broken connection is known at once")
 	})
 }
 
@@ -226,12 +225,12 @@ func TestMemoryStreamsAcrossCuts(t *testing.T) {
 		s, err := a.OpenStream(context.Background(), "b", "echo")
 		require.NoError(t, err)
 		roundTrip := func() (time.Duration, error) {
-			began := clock.System().Now()
+			began := time.Now()
 			if _, err := s.Write([]byte("x")); err != nil {
 				return 0, err
 			}
 			_, err := s.Read(make([]byte, 1))
-			return clock.System().Now().Sub(began), err
+			return time.Since(began), err
 		}
 		took, err := roundTrip()
 		require.NoError(t, err)
@@ -239,7 +238,7 @@ func TestMemoryStreamsAcrossCuts(t *testing.T) {
 
 		// A short cut only delays the stream.
 		n.Cut("b", "a")
-		clock.System().AfterFunc(time.Second, func() { n.Heal("b", "a") })
+		time.AfterFunc(time.Second, func() { n.Heal("b", "a") })
 		took, err = roundTrip()
 		require.NoError(t, err)
 		require.Equal(t, time.Second, took)
@@ -253,9 +252,9 @@ func TestMemoryStreamsAcrossCuts(t *testing.T) {
 		require.ErrorIs(t, err, transport.ErrInterrupted)
 		require.NoError(t, s.Close())
 
-		began := clock.System().Now()
+		began := time.Now()
 		_, err = a.OpenStream(context.Background(), "b", "echo")
 		require.ErrorIs(t, err, transport.ErrUnreachable)
-		require.Equal(t, transport.DefaultDialTimeout, clock.System().Now().Sub(began))
+		require.Equal(t, transport.DefaultDialTimeout, time.Since(began))
 	})
 }

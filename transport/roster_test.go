@@ -14,7 +14,6 @@ import (
 	"go.uber.org/zap/zapcore"
 	"go.uber.org/zap/zaptest/observer"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/transport"
 )
 
@@ -65,8 +64,8 @@ func TestTCPCloneIsRefusedAndLogged(t *testing.T) {
 		member(t, b, 2, 1, counts.host())
 		member(t, first, 1, 11, &host{})
 		member(t, second, 1, 12, &host{})
-		began := clock.System().Now()
-		for clock.System().Now().Sub(began) < 3*time.Minute {
+		began := time.Now()
+		for time.Since(began) < 3*time.Minute {
 			_, err := first.Call(t.Context(), "b:1", "m", nil)
 			require.NoError(t, err)
 			_, err = second.Call(t.Context(), "b:1", "m", nil)
@@ -178,10 +177,10 @@ func TestTCPRestartIsNoClone(t *testing.T) {
 					}
 					a := p.tcp(t, addr)
 					member(t, a, 1, process, &host{})
-					began := clock.System().Now()
+					began := time.Now()
 					for counts.of(process) == 0 {
 						_, _ = a.Call(t.Context(), "b:1", "m", nil)
-						require.LessOrEqual(t, clock.System().Now().Sub(began), c.within)
+						require.LessOrEqual(t, time.Since(began), c.within)
 					}
 					if c.unread {
 						s, err := a.OpenStream(t.Context(), "b:1", "m")

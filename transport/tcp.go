@@ -245,14 +245,14 @@ func (t *TCP) untrack(c *conn) {
 
 // watch sends pings and closes connections that are silent, stuck or idle.
 func (t *TCP) watch() {
-	ticker := t.cfg.Clock.NewTicker(t.cfg.KeepAlive)
+	ticker := time.NewTicker(t.cfg.KeepAlive)
 	defer ticker.Stop()
 
 	for {
 		select {
 		case <-t.ctx.Done():
 			return
-		case <-ticker.C():
+		case <-ticker.C:
 		}
 
 		for _, c := range t.openConns() {

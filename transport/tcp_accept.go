@@ -41,7 +41,7 @@ func (t *TCP) accept(ln net.Listener) {
 		// The process is most likely out of file descriptors, which is usually temporary. If
 		// the application closed the listener, this retries once a second.
 		t.notices.note("listener", "cannot accept connections", zap.Error(err))
-		if !sleep(t.ctx, t.ctx, t.cfg.Clock, pause) {
+		if !sleep(t.ctx, t.ctx, pause) {
 			return
 		}
 		pause = backoff.Next(pause, minAcceptPause, maxAcceptPause)
@@ -53,7 +53,7 @@ func (t *TCP) handleInbound(waiting *pendingConns, st *pendingConn) {
 	stopClose := context.AfterFunc(t.ctx, func() { waiting.drop(st, ErrClosed) })
 	defer stopClose()
 
-	timer := t.cfg.Clock.AfterFunc(t.cfg.HandshakeTimeout, func() { waiting.drop(st, errTooSlow) })
+	timer := time.AfterFunc(t.cfg.HandshakeTimeout, func() { waiting.drop(st, errTooSlow) })
 	c, err := t.handshakeInbound(st.raw)
 	timer.Stop()
 	if c != nil {

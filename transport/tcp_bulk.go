@@ -3,6 +3,7 @@ package transport
 import (
 	"context"
 	"errors"
+	"time"
 
 	"github.com/stelelog/stele/internal/netaddr"
 )
@@ -59,12 +60,12 @@ func (l *link) awaitConnection(ctx context.Context) bool {
 	}
 
 	clk := l.t.cfg.Clock
-	timer := clk.NewTimer(remaining(ctx, clk) / 4)
+	timer := time.NewTimer(remaining(ctx, clk) / 4)
 	defer timer.Stop()
 
 	select {
 	case <-dialed:
-	case <-timer.C():
+	case <-timer.C:
 	case <-ctx.Done():
 	case <-l.t.ctx.Done():
 	}

@@ -52,7 +52,7 @@ func newBulkSite(t *testing.T) *bulkSite {
 			time.Sleep(time.Second)
 			return nil, *err
 		}
-		if err := clock.Sleep(ctx, clock.System(), time.Duration(s.dialDelay.Load()), nil); err != nil {
+		if err := clock.Sleep(ctx, time.Duration(s.dialDelay.Load()), nil); err != nil {
 			return nil, err
 		}
 		return network.DialFrom("c")(ctx, kind, addr)

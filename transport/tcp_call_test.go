@@ -15,7 +15,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/transport"
 )
 
@@ -57,7 +56,7 @@ func TestTCPBrokenBatchSettlesItsCalls(t *testing.T) {
 			executed[binary.BigEndian.Uint64(req)] = true
 			return nil, nil
 		}})
-		began := clock.System().Now()
+		began := time.Now()
 		errs := make([]error, count)
 		var calls sync.WaitGroup
 		for i := range errs {
@@ -70,7 +69,7 @@ func TestTCPBrokenBatchSettlesItsCalls(t *testing.T) {
 		synctest.Wait() // all calls wait for the handshake and form one batch
 		close(gate)
 		calls.Wait()
-		require.Zero(t, clock.System().Now().Sub(began), "no call waited for its deadline")
+		require.Zero(t, time.Since(began), "no call waited for its deadline")
 		synctest.Wait()
 		unreachable := 0
 		for i, err := range errs {

@@ -154,12 +154,12 @@ func (c *hostConn) await(ctx context.Context, method func() hostResult) hostResu
 	case <-ctx.Done():
 	}
 
-	grace := c.t.cfg.Clock.NewTimer(hostGrace)
+	grace := time.NewTimer(hostGrace)
 	defer grace.Stop()
 	select {
 	case r := <-result:
 		return r
-	case <-grace.C():
+	case <-grace.C:
 	}
 
 	// A deadline in the past ends the abandoned calls, if the connection supports deadlines.

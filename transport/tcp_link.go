@@ -215,7 +215,7 @@ func (l *link) run() {
 // connect waits for the backoff to pass and dials.
 func (l *link) connect() (*conn, error) {
 	clk := l.t.cfg.Clock
-	if !sleep(l.t.ctx, l.t.ctx, clk, l.notBefore.Sub(clk.Now())) {
+	if !sleep(l.t.ctx, l.t.ctx, l.notBefore.Sub(clk.Now())) {
 		return nil, ErrClosed
 	}
 	return l.t.dial(l.t.ctx, l.linkTo, &l.q, l.busy)

@@ -261,7 +261,7 @@ func (t *TCP) serveStream(c *conn, h guarded) error {
 	c.out.force(item{kind: frameFinish, prefix: appendOutcome(nil, outcomeOf(err))})
 
 	// Closing now could discard data that the peer has not read. Wait for it to disconnect.
-	linger := t.cfg.Clock.AfterFunc(t.cfg.PeerTimeout, func() { c.close(ErrInterrupted) })
+	linger := time.AfterFunc(t.cfg.PeerTimeout, func() { c.close(ErrInterrupted) })
 	reader.Wait()
 	linger.Stop()
 	return nil
@@ -269,7 +269,7 @@ func (t *TCP) serveStream(c *conn, h guarded) error {
 
 // readOpen reads the stream's open frame, which must arrive within HandshakeTimeout.
 func (t *TCP) readOpen(c *conn) (timeout time.Duration, method string, err error) {
-	timer := t.cfg.Clock.AfterFunc(t.cfg.HandshakeTimeout, func() { c.close(errTooSlow) })
+	timer := time.AfterFunc(t.cfg.HandshakeTimeout, func() { c.close(errTooSlow) })
 	defer timer.Stop()
 
 	for {

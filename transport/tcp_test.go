@@ -17,7 +17,6 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/testkit/platform"
 	"github.com/stelelog/stele/transport"
 	"github.com/stelelog/stele/transport/transporttest"
@@ -100,7 +99,7 @@ func TestTCPUnauthenticatedPeers(t *testing.T) {
 					return nil, nil
 				}})
 				probeAddr := func() []byte {
-					began := clock.System().Now()
+					began := time.Now()
 					s := p.dialRaw(t, "evil", "a:1")
 					go func() { _, _ = s.Write(c.says) }()
 					heard := answer(s)
@@ -108,7 +107,7 @@ func TestTCPUnauthenticatedPeers(t *testing.T) {
 					if c.incomplete {
 						took = 3 * time.Second
 					}
-					require.Equal(t, took, clock.System().Now().Sub(began))
+					require.Equal(t, took, time.Since(began))
 					synctest.Wait()
 					return heard
 				}
@@ -141,7 +140,7 @@ func TestTCPSilentConnsDoNotBlockPeers(t *testing.T) {
 		a, b := p.tcp(t, "a:1"), p.tcp(t, "b:1", func(c *transport.TCPConfig) { c.MaxHandshakes = 4 })
 		start(t, a, "a", &host{})
 		start(t, b, "b", &host{})
-		began := clock.System().Now()
+		began := time.Now()
 		var crowd []net.Conn
 		for range 40 {
 			crowd = append(crowd, p.dialRaw(t, "evil", "b:1"))
@@ -151,11 +150,11 @@ func TestTCPSilentConnsDoNotBlockPeers(t *testing.T) {
 		for _, c := range crowd[:30] {
 			require.Empty(t, answer(c))
 		}
-		require.Zero(t, clock.System().Now().Sub(began), "the oldest went at once")
+		require.Zero(t, time.Since(began), "the oldest went at once")
 		for _, c := range crowd {
 			require.Empty(t, answer(c))
 		}
-		require.Equal(t, 3*time.Second, clock.System().Now().Sub(began))
+		require.Equal(t, 3*time.Second, time.Since(began))
 	})
 }
 
@@ -217,11 +216,11 @@ func TestTCPDropsSilentPeers(t *testing.T) {
 		<-arrived
 		pass(10 * time.Minute) // the pending call keeps the connection open
 		require.Empty(t, result)
-		began := clock.System().Now()
+		began := time.Now()
 		hole.dead.Store(true)
 		require.ErrorIs(t, <-result, transport.ErrInterrupted)
 		<-ended
-		require.LessOrEqual(t, clock.System().Now().Sub(began), 7*time.Second)
+		require.LessOrEqual(t, time.Since(began), 7*time.Second)
 		_, err := a.Call(context.Background(), "b:1", "again", nil)
 		require.NoError(t, err)
 		require.EqualValues(t, 1, a.Stats().Reconnects)
@@ -285,9 +284,9 @@ func TestTCPClosesIdleConnections(t *testing.T) {
 			require.NoError(t, err)
 		}
 		require.Len(t, p.dialed, 1)
-		began := clock.System().Now()
+		began := time.Now()
 		<-p.dialed[0].closed
-		require.InDelta(t, 5*time.Minute, clock.System().Now().Sub(began), float64(2*time.Second))
+		require.InDelta(t, 5*time.Minute, time.Since(began), float64(2*time.Second))
 		_, err = a.Call(context.Background(), "b:1", "m", nil)
 		require.NoError(t, err)
 		require.Len(t, p.dialed, 2)
@@ -298,11 +297,11 @@ func TestTCPClosesIdleConnections(t *testing.T) {
 func TestTCPBacksOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var dials []time.Duration
-		began := clock.System().Now()
+		began := time.Now()
 		tr, err := transport.NewTCP(transport.TCPConfig{
 			Rand: func() uint64 { return 0 }, // no jitter
 			Dialer: func(context.Context, string, string) (net.Conn, error) {
-				dials = append(dials, clock.System().Now().Sub(began))
+				dials = append(dials, time.Since(began))
 				return nil, errConnRefused
 			},
 		})
@@ -335,8 +334,8 @@ func TestTCPDialHonoursContext(t *testing.T) {
 		}})
 		require.NoError(t, err)
 		start(t, tr, "a", &host{})
-		began := clock.System().Now()
-		took := func() time.Duration { return clock.System().Now().Sub(began) }
+		began := time.Now()
+		took := func() time.Duration { return time.Since(began) }
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
 		_, err = tr.OpenStream(ctx, "b:1", "m")

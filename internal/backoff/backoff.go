@@ -64,17 +64,17 @@ func (r *Request) Next() time.Duration {
 }
 
 // Wait sleeps for the next delay, or until ctx ends or wake, if not nil, is closed.
-func (r *Request) Wait(ctx context.Context, c clock.Clock, wake <-chan struct{}) {
-	_ = clock.Sleep(ctx, c, r.Next(), wake)
+func (r *Request) Wait(ctx context.Context, wake <-chan struct{}) {
+	_ = clock.Sleep(ctx, r.Next(), wake)
 }
 
 // WaitAfter is Wait after an attempt that failed with err. Passing over a silent node is no reason
 // to wait, unless the request meets nothing else.
-func (r *Request) WaitAfter(ctx context.Context, c clock.Clock, err error) {
+func (r *Request) WaitAfter(ctx context.Context, err error) {
 	if r.skipped < maxSkipped && errors.Is(err, ErrSilent) {
 		r.skipped++
 		return
 	}
 	r.skipped = 0
-	r.Wait(ctx, c, nil)
+	r.Wait(ctx, nil)
 }

@@ -9,8 +9,7 @@ import (
 // Pacer limits the combined byte rate of its callers. Idle time earns no credit.
 // It is safe for concurrent use.
 type Pacer struct {
-	Clock Clock
-	Rate  int64 // bytes per second; must be positive
+	Rate int64 // bytes per second; must be positive
 
 	mu   sync.Mutex
 	free time.Time // when all bytes reserved so far fit within Rate
@@ -21,11 +20,11 @@ const PaceSlack = 50 * time.Millisecond
 
 // Take reserves n bytes and waits until they fit within the rate, or until ctx ends.
 func (p *Pacer) Take(ctx context.Context, n int) error {
-	wait := p.Due(p.Clock.Now(), n)
+	wait := p.Due(time.Now(), n)
 	if wait <= PaceSlack {
 		return ctx.Err()
 	}
-	return Sleep(ctx, p.Clock, wait, nil)
+	return Sleep(ctx, wait, nil)
 }
 
 // Due reserves n bytes and returns the time from now until they fit within the rate.

@@ -16,16 +16,16 @@ func TestLoopWaitsForEachEvent(t *testing.T) {
 			time.AfterFunc(d, func() { close(ch) })
 			return ch
 		}
-		ctx, cancel := WithTimeout(t.Context(), System(), 100)
+		ctx, cancel := CancelAfter(t.Context(), 100)
 		defer cancel()
 		wakes := []Wake{{After: 2}, {After: 50, On: at(7)}, {Or: at(9)}, {}}
 		began := time.Now()
 		var passes []time.Duration
-		Loop(ctx, System(), at(1), func() Wake {
+		Loop(ctx, at(1), func() Wake {
 			passes = append(passes, time.Since(began))
 			return wakes[len(passes)-1]
 		})
 		require.Equal(t, []time.Duration{1, 3, 7, 9}, passes)
-		require.ErrorIs(t, Sleep(ctx, System(), time.Hour, nil), context.DeadlineExceeded)
+		require.ErrorIs(t, Sleep(ctx, time.Hour, nil), context.DeadlineExceeded)
 	})
 }

@@ -49,7 +49,7 @@ func startStoppable(t *testing.T, nodes int, fleet bool) *stoppable {
 	s.fleet = fleet
 
 	s.store.SetFault(func(ctx context.Context, _ bucket.Request, do func() error) error {
-		if err := clock.Sleep(ctx, clock.System(), 50*time.Millisecond, nil); err != nil {
+		if err := clock.Sleep(ctx, 50*time.Millisecond, nil); err != nil {
 			return err
 		}
 		return do()

@@ -78,10 +78,10 @@ func (d *Daemon) awaitFirstPoint(ctx context.Context) error {
 	const waiting = "the restored cluster waits for its first point in the archive"
 	d.SetUnready(&Unready{Code: "restoring", Reason: waiting})
 	for {
-		brief, cancel := clock.WithTimeout(ctx, clock.System(), longestPause)
+		brief, cancel := clock.CancelAfter(ctx, longestPause)
 		err := archive.WaitFirstPoint(brief, d.Node)
 		cancel()
-		if err == nil || clock.Sleep(ctx, clock.System(), firstPause, nil) != nil {
+		if err == nil || clock.Sleep(ctx, firstPause, nil) != nil {
 			return err
 		}
 		d.SetUnready(&Unready{Code: "restoring", Reason: waiting + ": " + err.Error()})
@@ -135,7 +135,7 @@ func Retry(ctx context.Context, node *stele.Node, kind *problem.Kind, again func
 
 			// The end of the node cuts one pause short, so that again can reject the next error at once.
 			pause := backoff.Nth(n, firstPause, longestPause)
-			if clock.Sleep(ctx, clock.System(), pause, closed) == nil {
+			if clock.Sleep(ctx, pause, closed) == nil {
 				if notify.Closed(closed) {
 					closed = nil
 				}

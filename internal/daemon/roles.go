@@ -154,7 +154,7 @@ func (r *rulesFile) watch(ctx context.Context, list *problem.List) {
 		} else {
 			ineffective.End()
 		}
-		if clock.Sleep(ctx, clock.System(), rereadRules, nil) != nil {
+		if clock.Sleep(ctx, rereadRules, nil) != nil {
 			return
 		}
 	}

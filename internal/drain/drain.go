@@ -24,13 +24,13 @@ type Gate struct {
 
 // Run calls loop, which must call its handlers through the gate. Once stop has ended, no more calls
 // begin. The loop's context ends when none is running any more, or after grace.
-func Run(stop context.Context, c clock.Clock, grace time.Duration, loop func(context.Context, *Gate) error) error {
+func Run(stop context.Context, grace time.Duration, loop func(context.Context, *Gate) error) error {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(stop))
 	defer cancel()
 	g := &Gate{stop: stop, cancel: cancel}
 	defer context.AfterFunc(stop, func() {
 		g.add(0)
-		_ = clock.Sleep(ctx, c, grace, nil)
+		_ = clock.Sleep(ctx, grace, nil)
 		cancel()
 	})()
 	return loop(ctx, g)

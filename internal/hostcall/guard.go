@@ -12,8 +12,6 @@ import (
 	"time"
 
 	"go.uber.org/zap"
-
-	"github.com/stelelog/stele/internal/clock"
 )
 
 // Guard tracks the host code of one node. Register all sites before use.
@@ -50,14 +48,14 @@ func (g *Guard) Wait(ctx context.Context, done <-chan struct{}) error {
 		return nil
 	case <-ctx.Done():
 	}
-	ticker := clock.System().NewTicker(sampleInterval)
+	ticker := time.NewTicker(sampleInterval)
 	defer ticker.Stop()
 	samples := make([]int, len(g.sites))
 	for {
 		select {
 		case <-done:
 			return nil
-		case <-ticker.C():
+		case <-ticker.C:
 		}
 		for i, s := range g.sites {
 			if s.active.Load() <= 0 {

@@ -8,8 +8,6 @@ import (
 	"slices"
 	"sync"
 	"time"
-
-	"github.com/stelelog/stele/internal/clock"
 )
 
 const (
@@ -55,7 +53,7 @@ func (s *Set[V]) Use(k Key) (_ *V, release func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	if s.entries[k] == nil && s.fullLocked() && clock.System().Now().Sub(s.pruned) >= pruneEvery {
+	if s.entries[k] == nil && s.fullLocked() && time.Since(s.pruned) >= pruneEvery {
 		s.pruneLocked()
 	}
 	if s.entries[k] == nil && s.fullLocked() {
@@ -76,7 +74,7 @@ func (s *Set[V]) Use(k Key) (_ *V, release func()) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		e.users--
-		e.released = clock.System().Now()
+		e.released = time.Now()
 	}
 }
 
@@ -99,7 +97,7 @@ func (s *Set[V]) All() map[Key]*V {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	now := clock.System().Now()
+	now := time.Now()
 	all := make(map[Key]*V, len(s.entries))
 	for k, e := range s.entries {
 		switch deleted := s.topicDeleted(k); {
@@ -121,7 +119,7 @@ func (s *Set[V]) fullLocked() bool {
 }
 
 func (s *Set[V]) pruneLocked() {
-	s.pruned = clock.System().Now()
+	s.pruned = time.Now()
 	maps.DeleteFunc(s.entries, func(k Key, e *entry[V]) bool {
 		return e.idle(s.pruned) || (e.users == 0 && s.topicDeleted(k))
 	})

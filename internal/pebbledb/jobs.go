@@ -43,7 +43,7 @@ func (f *failedJobs) add(now time.Time) (fatal bool) {
 func (g *Guard) jobFailed(err error) {
 	g.mu.Lock()
 	first := g.mu.jobs.count == 0
-	fatal := g.mu.jobs.add(clock.System().Now())
+	fatal := g.mu.jobs.add(time.Now())
 	g.mu.Unlock()
 
 	switch {
@@ -74,7 +74,7 @@ func (g *Guard) pace(err error) error {
 	g.mu.Unlock()
 
 	if failing {
-		_ = clock.Sleep(context.Background(), clock.System(), retryPause, g.failed) // the context never ends
+		_ = clock.Sleep(context.Background(), retryPause, g.failed) // the context never ends
 	}
 	return err
 }

@@ -9,7 +9,6 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/auth"
@@ -32,7 +31,6 @@ type Gate struct {
 	authorize func(context.Context, auth.Access) bool
 	site      *hostcall.Site
 	log       *zap.Logger
-	clock     clock.Clock
 	names     Names
 
 	mu        sync.Mutex
@@ -59,7 +57,6 @@ func NewGate(authorize func(context.Context, auth.Access) bool, log *zap.Logger)
 		authorize: authorize,
 		site:      hostcall.NewSite(log, "Authorize"),
 		log:       log,
-		clock:     clock.System(),
 		allowed:   map[auth.Access]bool{},
 		users:     map[string]*user{},
 		logged:    map[string]map[auth.DeniedError]bool{},
@@ -102,7 +99,7 @@ type appender struct {
 
 // hasAppended reports whether the user was allowed to append to a topic in this round.
 func (g *Gate) hasAppended(user string, topic raftlog.Incarnation) (appender, bool) {
-	now := g.clock.Now()
+	now := time.Now()
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	key := appender{user, topic, g.roundLocked(now)}
@@ -153,7 +150,7 @@ func (g *Gate) decide(ctx context.Context, a auth.Access) (bool, error) {
 		return true, nil
 	}
 	plain := a.Addr == nil && a.TLS == nil // an Addr may not be comparable
-	now := g.clock.Now()
+	now := time.Now()
 	g.mu.Lock()
 	round := g.roundLocked(now)
 	known := plain && g.allowed[a]
@@ -190,7 +187,7 @@ func (g *Gate) ask(ctx context.Context, a auth.Access) (bool, error) {
 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	timer := g.clock.NewTimer(patience / patienceSteps)
+	timer := time.NewTimer(patience / patienceSteps)
 	defer timer.Stop()
 
 	var ok bool
@@ -210,7 +207,7 @@ func (g *Gate) ask(ctx context.Context, a auth.Access) (bool, error) {
 				return false, errPanicked // its value is for the log, not for the user
 			}
 			return ok, nil
-		case <-timer.C():
+		case <-timer.C:
 			steps++
 			timer.Reset(patience / patienceSteps)
 		case <-ctx.Done():
@@ -257,7 +254,7 @@ func (g *Gate) Deny(a auth.Access, reason string) error {
 
 // note counts a denial, and reports whether to log it.
 func (g *Gate) note(e auth.DeniedError) bool {
-	now := g.clock.Now()
+	now := time.Now()
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.denied[e.Access.Via]++

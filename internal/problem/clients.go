@@ -4,8 +4,6 @@ import (
 	"maps"
 	"slices"
 	"time"
-
-	"github.com/stelelog/stele/internal/clock"
 )
 
 const (
@@ -31,7 +29,7 @@ type fromClient struct {
 // SetClient replaces the problems of a client. The severity, title and advice are this node's, so that a client
 // cannot make an operator run a command of its choice. The detail names the user, if there is one.
 func (l *List) SetClient(user string, client uint64, reported []Problem) {
-	c := fromClient{counts: map[string]int{}, received: clock.System().Now()}
+	c := fromClient{counts: map[string]int{}, received: time.Now()}
 	for _, r := range Limit(reported, PerCode) {
 		k := kindOf(r.Code)
 		if k == nil || !k.OfClients {
@@ -92,7 +90,7 @@ func (u *userClients) unlistOne() {
 }
 
 func (l *List) forgetClientsLocked() {
-	now := clock.System().Now()
+	now := time.Now()
 	lapsed := func(_ uint64, c fromClient) bool { return now.Sub(c.received) > clientLapse }
 	for user, u := range l.clients {
 		maps.DeleteFunc(u.listed, lapsed)

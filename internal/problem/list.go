@@ -6,8 +6,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"github.com/stelelog/stele/internal/clock"
 )
 
 const (
@@ -103,7 +101,7 @@ func (t *Tracker) Fail(s Subject, err error) {
 	if e.subject != s {
 		e = tracked{subject: s}
 	}
-	e.facts.Fail(clock.System().Now(), text)
+	e.facts.Fail(time.Now(), text)
 	e.facts.Blocked = true
 	l.failing[t] = e
 }
@@ -119,7 +117,7 @@ func (t *Tracker) Retry() {
 	defer l.mu.Unlock()
 	if e, ok := l.failing[t]; ok {
 		e.facts.Blocked = false
-		e.facts.LastFailure = clock.System().Now() // it has held until now
+		e.facts.LastFailure = time.Now() // it has held until now
 		l.failing[t] = e
 	}
 }
@@ -136,7 +134,7 @@ func (t *Tracker) End() {
 // SetFound replaces the problems that the node finds by looking at its own state. Each is listed once all calls
 // have had it for its kind's After.
 func (l *List) SetFound(all []Problem) {
-	now := clock.System().Now()
+	now := time.Now()
 	found := make(map[key]Problem, len(all))
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -163,7 +161,7 @@ func (l *List) Note(k *Kind, s Subject, detail string) {
 	if l == nil {
 		return
 	}
-	now := clock.System().Now()
+	now := time.Now()
 	p := k.Of(s, detail)
 	p.Since = now
 	l.mu.Lock()
@@ -193,7 +191,7 @@ func (l *List) forgetNotesLocked(now time.Time) {
 
 // Own returns the problems of this node's components.
 func (l *List) Own() []Problem {
-	now := clock.System().Now()
+	now := time.Now()
 	all := l.streaks.problems(l.node, now)
 
 	l.mu.Lock()
@@ -246,7 +244,7 @@ func (l *List) All() []Problem {
 
 // Date gives each derived problem that has no start time the one from which all calls of Date have seen it.
 func (l *List) Date(derived []Problem) {
-	now := clock.System().Now()
+	now := time.Now()
 	seen := make(map[key]time.Time, len(derived))
 	l.mu.Lock()
 	defer l.mu.Unlock()

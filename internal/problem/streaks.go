@@ -5,8 +5,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"github.com/stelelog/stele/internal/clock"
 )
 
 const (
@@ -40,7 +38,7 @@ func (l *List) Failed(k *Kind, s Subject, text string) {
 	if !known && len(all.open) >= maxStreaks {
 		all.dropShortestLocked()
 	}
-	facts.Fail(clock.System().Now(), text)
+	facts.Fail(time.Now(), text)
 	all.open[key{k.Code, s}] = facts
 	all.present.Store(true)
 }

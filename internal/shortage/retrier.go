@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/backoff"
-	"github.com/stelelog/stele/internal/clock"
 )
 
 const (
@@ -48,14 +47,14 @@ func (r *Retrier) Do(op func() error) error {
 	}
 	r.beginWait(err)
 	defer r.endWait()
-	timer := clock.System().NewTimer(minPause)
+	timer := time.NewTimer(minPause)
 	defer timer.Stop()
 	for pause := minPause; Is(err); err = op() {
 		p.Relieve(err)
 		select {
 		case <-p.Stop:
 			return op()
-		case <-timer.C():
+		case <-timer.C:
 		}
 		pause = backoff.Next(pause, minPause, maxPause)
 		timer.Reset(pause)

@@ -73,10 +73,10 @@ func (b *Briefs) Run(ctx context.Context) {
 }
 
 func (b *Briefs) refresh(ctx context.Context, node storage.NodeID) {
-	ctx, cancel := clock.WithTimeout(ctx, clock.System(), reportTimeout)
+	ctx, cancel := clock.CancelAfter(ctx, reportTimeout)
 	defer cancel()
 	brief, err := b.ask(ctx, node)
-	now := clock.System().Now()
+	now := time.Now()
 
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -94,7 +94,7 @@ func (e briefEntry) expired(now time.Time) bool { return !e.asking && now.Sub(e.
 
 // Of returns a member's brief, which must not be modified, or nil if there is none yet.
 func (b *Briefs) Of(node storage.NodeID) *Brief {
-	now := clock.System().Now()
+	now := time.Now()
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
@@ -139,7 +139,7 @@ const avoidWait = 250 * time.Millisecond
 
 // Avoid returns the members that new partitions should avoid: see metastore.Config.Avoid.
 func (b *Briefs) Avoid(ctx context.Context, members []metastore.Member) (stopping, recent []storage.NodeID) {
-	ctx, cancel := clock.WithTimeout(ctx, clock.System(), avoidWait)
+	ctx, cancel := clock.CancelAfter(ctx, avoidWait)
 	defer cancel()
 
 	var all standing.Members
@@ -147,7 +147,7 @@ func (b *Briefs) Avoid(ctx context.Context, members []metastore.Member) (stoppin
 	for {
 		answered := b.answered.Wait()
 		all = b.Standings(members)
-		if !slices.ContainsFunc(members, awaited) || clock.Sleep(ctx, clock.System(), avoidWait, answered) != nil {
+		if !slices.ContainsFunc(members, awaited) || clock.Sleep(ctx, avoidWait, answered) != nil {
 			break
 		}
 	}

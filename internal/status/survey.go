@@ -48,7 +48,7 @@ type Member struct {
 
 // Gather sets the Report or Err of each member, and asks all at once.
 func (s Source) Gather(ctx context.Context, members []Member) {
-	ctx, cancel := clock.WithTimeout(ctx, clock.System(), reportTimeout)
+	ctx, cancel := clock.CancelAfter(ctx, reportTimeout)
 	defer cancel()
 	var calls sync.WaitGroup
 	for i := range members {

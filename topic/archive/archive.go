@@ -214,7 +214,7 @@ func Start(ctx context.Context, node *stele.Node, store Store, cfg Config) (*Arc
 
 	probing, unbind := request.Bind(ctx, a.Life)
 	defer unbind()
-	probing, cancel := clock.WithTimeout(probing, a.Clock, probeTimeout)
+	probing, cancel := clock.CancelAfter(probing, probeTimeout)
 	defer cancel()
 
 	probed := a.probe(probing)
@@ -299,7 +299,7 @@ func Sync(ctx context.Context, node *stele.Node) (err error) {
 }
 
 func (m member) flushIngress(ctx context.Context) error {
-	ctx, cancel := clock.WithTimeout(ctx, m.Clock, m.CallTimeout)
+	ctx, cancel := clock.CancelAfter(ctx, m.CallTimeout)
 	defer cancel()
 
 	members := m.Meta.Members()
@@ -307,7 +307,7 @@ func (m member) flushIngress(ctx context.Context) error {
 	var calls sync.WaitGroup
 	for i, other := range members {
 		calls.Go(func() {
-			retrier := request.Retrier{Clock: m.Clock, Again: request.NotRefused, Life: m.Life}
+			retrier := request.Retrier{Again: request.NotRefused, Life: m.Life}
 			if err := retrier.Do(ctx, func() error { return m.local.Flush(ctx, other.Node) }); err != nil {
 				errs[i] = fmt.Errorf("archive: flush the ingress of node %q: %w", other.Name, request.ReadError(err))
 			}

@@ -172,7 +172,7 @@ func (s contents) decide(cluster string) (restore bool, _ error) {
 // checkUnarchived decides for a cluster that has topics, and may never have been archived. It has run without an
 // archive, unless the store has its history: it has then lost its disks, and got a topic before the first call.
 func (m member) checkUnarchived(ctx context.Context, c *client) error {
-	brief, cancel := clock.WithTimeout(ctx, m.Clock, 3*probeTimeout)
+	brief, cancel := clock.CancelAfter(ctx, 3*probeTimeout)
 	defer cancel()
 	s, _ := c.contents(brief) // a running cluster does not wait for its store, and the writer reports a history later
 	state, err := m.current(ctx)

@@ -17,7 +17,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/durable"
 	"github.com/stelelog/stele/internal/fileowner"
 	"github.com/stelelog/stele/raftlog"
@@ -161,7 +160,7 @@ func (d *dir) write(data []byte, folder string) (path string, err error) {
 func sweep(scratch string) {
 	entries, _ := os.ReadDir(scratch)
 	for _, e := range entries {
-		if info, err := e.Info(); err == nil && clock.System().Now().Sub(info.ModTime()) > 24*time.Hour {
+		if info, err := e.Info(); err == nil && time.Since(info.ModTime()) > 24*time.Hour {
 			_ = os.Remove(filepath.Join(scratch, e.Name()))
 		}
 	}

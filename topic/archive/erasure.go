@@ -24,10 +24,10 @@ func (t *turn) watchErasure(ctx context.Context) {
 
 	var seen []string  // the markers at the last search
 	var next time.Time // monotonic
-	for ; ctx.Err() == nil; _ = clock.Sleep(ctx, t.Clock, inspectEvery, nil) {
+	for ; ctx.Err() == nil; _ = clock.Sleep(ctx, inspectEvery, nil) {
 		// A search lists every object, so it is early only if a history has come or gone.
 		markers, err := t.store.list(ctx, markersPrefix)
-		if err != nil || (slices.Equal(markers, seen) && clock.System().Now().Before(next)) {
+		if err != nil || (slices.Equal(markers, seen) && time.Now().Before(next)) {
 			continue
 		}
 		overdue, err := t.findOverdue(ctx)
@@ -35,7 +35,7 @@ func (t *turn) watchErasure(ctx context.Context) {
 			continue
 		}
 		seen = markers
-		next = clock.System().Now().Add(min(t.cfg.Keep/4, maxCollectEvery))
+		next = time.Now().Add(min(t.cfg.Keep/4, maxCollectEvery))
 
 		if overdue == "" {
 			late.End()

@@ -73,7 +73,7 @@ func (t *turn) guard(ctx context.Context) {
 
 	var own string
 	var all knownHistories
-	for ; ctx.Err() == nil; _ = clock.Sleep(ctx, t.Clock, inspectEvery, nil) {
+	for ; ctx.Err() == nil; _ = clock.Sleep(ctx, inspectEvery, nil) {
 		s, err := t.local.State()
 		if err != nil || s.Claim != t.claim || s.Number == 0 {
 			continue

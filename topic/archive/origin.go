@@ -60,18 +60,18 @@ func (t *turn) tend(ctx context.Context) {
 	var labeled, listed bool
 	var own string // the history that had points at the last listing
 	var others []History
-	for ; ctx.Err() == nil; _ = clock.Sleep(ctx, t.Clock, reinspectEvery, nil) {
+	for ; ctx.Err() == nil; _ = clock.Sleep(ctx, reinspectEvery, nil) {
 		s, err := t.local.State()
 		if err != nil {
 			continue
 		}
 
-		due := clock.System().Now().Sub(tended) >= tendEvery || labeled != t.requiresLabel()
+		due := time.Since(tended) >= tendEvery || labeled != t.requiresLabel()
 		if due && s.Number > 0 && t.Meta.Require(since.ArchiveLineage) == nil {
 			required := t.requiresLabel()
 			intact, err := t.keepOrigin(ctx, s, required)
 			if err == nil {
-				tended = clock.System().Now()
+				tended = time.Now()
 				labeled = required
 				listed = listed && intact && len(others) == 0
 			}

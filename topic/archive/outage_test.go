@@ -25,7 +25,7 @@ func unsteady(outage time.Duration, parts *atomic.Int32) bucket.Fault {
 	down := func() bool { return time.Since(began)%(165*time.Second) >= 165*time.Second-outage }
 	return func(ctx context.Context, r bucket.Request, do func() error) error {
 		for n := 0; n < 80 && r.Is("create", "-parts/") && !down() && ctx.Err() == nil; n++ {
-			_ = clock.Sleep(ctx, clock.System(), time.Second, nil) // the loop checks ctx
+			_ = clock.Sleep(ctx, time.Second, nil) // the loop checks ctx
 		}
 		if down() || ctx.Err() != nil {
 			return bucket.ErrDown

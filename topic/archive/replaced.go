@@ -273,7 +273,7 @@ func (m member) askStore(ctx context.Context, c *client) (verdict, error) {
 
 // recordSuspicion keeps members from starting unchecked while one reads the whole store, or after that has failed.
 func (m member) recordSuspicion(ctx context.Context, own, successor string) error {
-	ctx, cancel := clock.WithTimeout(context.WithoutCancel(ctx), m.Clock, reachTimeout) // the store may have used up ctx
+	ctx, cancel := clock.CancelAfter(context.WithoutCancel(ctx), reachTimeout) // the store may have used up ctx
 	defer cancel()
 
 	suspect := verdict{
@@ -297,16 +297,16 @@ func (m member) recordSuspicion(ctx context.Context, own, successor string) erro
 func (m member) askStoreAtStart(ctx context.Context, c *client) (verdict, error) {
 	limit := checkTimeout
 	if deadline, ok := ctx.Deadline(); ok {
-		limit = min(limit, deadline.Sub(clock.System().Now())/2) // the caller must succeed without the store
+		limit = min(limit, time.Until(deadline)/2) // the caller must succeed without the store
 	}
-	ctx, cancel := clock.WithTimeout(ctx, m.Clock, limit)
+	ctx, cancel := clock.CancelAfter(ctx, limit)
 	defer cancel()
 
 	// A missing mount is waited for too. That gives the members that have the store time to record their verdict.
-	reaching, reached := clock.WithTimeout(ctx, m.Clock, reachTimeout)
+	reaching, reached := clock.CancelAfter(ctx, reachTimeout)
 	defer reached()
 	for err := m.admit(reaching, c); err != nil; err = m.admit(reaching, c) {
-		if clock.Sleep(reaching, m.Clock, lookEvery, nil) != nil {
+		if clock.Sleep(reaching, lookEvery, nil) != nil {
 			return verdict{}, err
 		}
 	}
@@ -315,7 +315,7 @@ func (m member) askStoreAtStart(ctx context.Context, c *client) (verdict, error)
 	if v, err := m.askStore(ctx, c); err != nil || v.doubtful {
 		return v, err
 	}
-	signing, signed := clock.WithTimeout(ctx, m.Clock, reachTimeout)
+	signing, signed := clock.CancelAfter(ctx, reachTimeout)
 	defer signed()
 	if err := m.sign(signing, c); err != nil {
 		m.Logger.Warn("cannot leave a sign of life in the archive's store; the writer will", zap.Error(err))
@@ -386,7 +386,7 @@ func (t *turn) awaitCurrent(ctx context.Context) error {
 		replaced.Fail(problem.Subject{}, refusal)
 		t.noteFailure(ctx, archiving.Text(refusal.Error()))
 		t.failing.Store(nil) // another writer would do no better
-		if err := clock.Sleep(ctx, t.Clock, inspectEvery, nil); err != nil {
+		if err := clock.Sleep(ctx, inspectEvery, nil); err != nil {
 			return err
 		}
 	}

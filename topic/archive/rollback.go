@@ -48,7 +48,7 @@ func (m member) awaitPast(ctx context.Context, t time.Time) error {
 	if !t.After(now) {
 		return nil
 	}
-	if err := clock.Sleep(ctx, m.Clock, t.Sub(now), nil); err != nil {
+	if err := clock.Sleep(ctx, t.Sub(now), nil); err != nil {
 		return raftlog.Retry(err)
 	}
 	return nil

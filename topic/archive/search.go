@@ -10,7 +10,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/topic/backup"
 )
 
@@ -85,7 +84,7 @@ func (c *client) chooseAt(ctx context.Context, s contents, cluster string, befor
 				if err != nil && !isUnrestorable(err) {
 					return History{}, err
 				}
-				points = append(points, lastAhead(h.Last, later, before, clock.System().Now())...)
+				points = append(points, lastAhead(h.Last, later, before, time.Now())...)
 			}
 			all = append(points, all...)
 		}
@@ -125,7 +124,7 @@ func (c *client) fitting(ctx context.Context, h *inventory, before time.Time) (f
 			return nil, cmp.Or(damage, fmt.Errorf("%w: history %s lacks points %d to %d", backup.ErrChain, h.history, p.Number+1, next-1))
 		default:
 			found = append(found, p)
-			found = append(found, lastAhead(p, read[i+1:], before, clock.System().Now())...)
+			found = append(found, lastAhead(p, read[i+1:], before, time.Now())...)
 		}
 	}
 

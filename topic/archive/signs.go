@@ -64,18 +64,18 @@ func (t *turn) keepSigning(ctx context.Context) {
 	defer failing.End()
 
 	label, err := t.store.label(ctx)
-	for err != nil && clock.Sleep(ctx, t.Clock, watchEvery, nil) == nil {
+	for err != nil && clock.Sleep(ctx, watchEvery, nil) == nil {
 		label, err = t.store.label(ctx)
 	}
 	labeled := label == t.cluster()
 
-	for pause := time.Duration(0); clock.Sleep(ctx, t.Clock, pause, nil) == nil; {
+	for pause := time.Duration(0); clock.Sleep(ctx, pause, nil) == nil; {
 		pause = signEvery
 		if !labeled && !t.requiresLabel() {
 			continue
 		}
 
-		brief, cancel := clock.WithTimeout(ctx, t.Clock, signEvery) // one request that hangs must not look like death
+		brief, cancel := clock.CancelAfter(ctx, signEvery) // one request that hangs must not look like death
 		err := t.sign(brief, t.store)
 		cancel()
 		if err == nil {
@@ -91,7 +91,7 @@ func (t *turn) keepSigning(ctx context.Context) {
 // for minutes, and the cluster must not look dead meanwhile.
 func (a *Archiver) watchSigns(ctx context.Context) {
 	var seen []string
-	for pause := time.Duration(0); clock.Sleep(ctx, a.Clock, pause, nil) == nil; pause = watchSignsEvery {
+	for pause := time.Duration(0); clock.Sleep(ctx, pause, nil) == nil; pause = watchSignsEvery {
 		if a.turn.Load() != nil || !a.requiresLabel() {
 			continue
 		}
@@ -103,7 +103,7 @@ func (a *Archiver) watchSigns(ctx context.Context) {
 
 // signIfUnchanged replaces the cluster's signs if they are those seen before, and returns the present ones.
 func (a *Archiver) signIfUnchanged(ctx context.Context, seen []string) ([]string, error) {
-	ctx, cancel := clock.WithTimeout(ctx, a.Clock, signEvery)
+	ctx, cancel := clock.CancelAfter(ctx, signEvery)
 	defer cancel()
 
 	signs, err := a.store.signs(ctx, a.cluster())

@@ -196,9 +196,9 @@ func call[T any](
 		}
 
 		if failing.IsZero() {
-			failing = clock.System().Now()
+			failing = time.Now()
 		}
-		lasted := clock.System().Now().Sub(failing)
+		lasted := time.Since(failing)
 		if c.stalled != nil && lasted >= due {
 			due = lasted + maxRetry
 			c.stalled(failing, err)
@@ -206,7 +206,7 @@ func call[T any](
 		return lasted < c.patience
 	}
 
-	err = request.Retrier{Clock: clock.System(), Again: again}.Do(ctx, func() (err error) {
+	err = request.Retrier{Again: again}.Do(ctx, func() (err error) {
 		switch result, err = attempt(ctx, c, timeout, f); {
 		case err == nil:
 			return nil
@@ -224,7 +224,7 @@ func call[T any](
 
 // attempt calls f once, and abandons it when ctx ends or the timeout has passed.
 func attempt[T any](ctx context.Context, c *client, timeout time.Duration, f func(context.Context) (T, error)) (none T, _ error) {
-	ctx, cancel := clock.WithTimeout(ctx, clock.System(), timeout)
+	ctx, cancel := clock.CancelAfter(ctx, timeout)
 	defer cancel()
 	if ctx.Err() != nil {
 		return none, context.Cause(ctx)

@@ -138,7 +138,7 @@ func (m member) awaitSilence(ctx context.Context, c *client, h History) error {
 			if first && last.history != h.Name { // later, another member's choice is the more recent
 				last = activity{history: h.Name, end: h.end}
 				m.Logger.Info("checking that the archived cluster has stopped, before restoring it", zap.Duration("for", silenceNeeded))
-			} else if err := clock.Sleep(ctx, m.Clock, lookEvery, nil); err != nil {
+			} else if err := clock.Sleep(ctx, lookEvery, nil); err != nil {
 				return t, raftlog.Retry(fmt.Errorf("archive: a restore needs %v without a sign of life in the store, and has had %v: %w",
 					silenceNeeded, t.silence, err))
 			}

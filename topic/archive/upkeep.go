@@ -13,7 +13,6 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/backoff"
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/topic/internal/access/archiving"
 )
 
@@ -71,7 +70,7 @@ func (t *turn) start(ctx context.Context, job func(*upkeep)) {
 func (t *turn) baseDue() bool {
 	u := &t.upkeep
 	s := t.state
-	if t.last == nil || u.busy.Load() || clock.System().Now().Before(u.nextBase) {
+	if t.last == nil || u.busy.Load() || time.Now().Before(u.nextBase) {
 		return false
 	}
 
@@ -111,7 +110,7 @@ func (t *turn) startBase(ctx context.Context, cut archiving.Cut) {
 		}
 
 		// The writer's copy of the state shows this base after a round.
-		u.nextBase = clock.System().Now().Add(u.basePause + 2*t.cfg.Every)
+		u.nextBase = time.Now().Add(u.basePause + 2*t.cfg.Every)
 	})
 }
 
@@ -138,13 +137,13 @@ func (t *turn) writeBase(ctx context.Context, at archiving.State, cut archiving.
 
 func (t *turn) collectIfDue(ctx context.Context) {
 	at := t.state
-	if t.last == nil || t.upkeep.busy.Load() || clock.System().Now().Before(t.upkeep.nextCollect) {
+	if t.last == nil || t.upkeep.busy.Load() || time.Now().Before(t.upkeep.nextCollect) {
 		return
 	}
 
 	t.start(ctx, func(u *upkeep) {
 		every := min(t.cfg.Keep/4, maxCollectEvery)
-		u.nextCollect = clock.System().Now().Add(every)
+		u.nextCollect = time.Now().Add(every)
 		u.collectErr = t.pass(ctx, at, every)
 	})
 }

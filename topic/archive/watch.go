@@ -42,12 +42,12 @@ func (a *Archiver) watch(ctx context.Context) {
 		if s, err := a.local.State(); err == nil {
 			if s.Claim != claim || (s.Claim != 0 && a.ping(ctx, s) == nil) {
 				claim = s.Claim
-				heard = clock.System().Now()
+				heard = time.Now()
 				spared = heard.Add(takeOverAfter + maxRetry) // an outage may end unseen
 			}
 
 			switch {
-			case s.Claim != 0 && s.Writer != a.Node && clock.System().Now().Sub(heard) < takeOverAfter:
+			case s.Claim != 0 && s.Writer != a.Node && time.Since(heard) < takeOverAfter:
 			// The writer is another node, and was healthy a moment ago.
 			case a.mayTakeOver(ctx, s, &spared):
 				a.takeTurn(ctx, s)
@@ -55,7 +55,7 @@ func (a *Archiver) watch(ctx context.Context) {
 				pause = takeOverAfter
 			}
 		}
-		_ = clock.Sleep(ctx, a.Clock, pause, nil) // the loop checks ctx
+		_ = clock.Sleep(ctx, pause, nil) // the loop checks ctx
 	}
 }
 
@@ -72,19 +72,19 @@ func (a *Archiver) awaitVersion(ctx context.Context) {
 			a.Logger.Warn("archiving starts when all nodes have been upgraded", zap.Error(err))
 			waiting.Fail(problem.Subject{}, fmt.Errorf("archiving starts when all nodes have been upgraded: %w", err))
 		}
-		_ = clock.Sleep(ctx, a.Clock, watchEvery/10, nil) // the loop checks ctx
+		_ = clock.Sleep(ctx, watchEvery/10, nil) // the loop checks ctx
 	}
 }
 
 func (a *Archiver) ping(ctx context.Context, s archiving.State) error {
-	ctx, cancel := clock.WithTimeout(ctx, a.Clock, 2*watchEvery)
+	ctx, cancel := clock.CancelAfter(ctx, 2*watchEvery)
 	defer cancel()
 	return a.local.Ping(ctx, s)
 }
 
 // isAlive reports whether the writer of s is still at work, healthy or not. To await its first round has no effect.
 func (m member) isAlive(ctx context.Context, s archiving.State) bool {
-	ctx, cancel := clock.WithTimeout(ctx, m.Clock, archiving.LongPoll+watchEvery)
+	ctx, cancel := clock.CancelAfter(ctx, archiving.LongPoll+watchEvery)
 	defer cancel()
 	_, err := m.local.Await(ctx, s, archiving.Ticket{Claim: s.Claim, Round: 1})
 	return err == nil
@@ -109,17 +109,17 @@ func (a *Archiver) mayTakeOver(ctx context.Context, s archiving.State, spared *t
 	}
 	err := a.store.has(ctx, key)
 	if err == nil || (errors.Is(err, fs.ErrNotExist) && (s.Number == 0 || s.Epoch != a.Meta.Epoch())) {
-		return vacant || s.Failure == "" || clock.System().Now().After(*spared) || !a.isAlive(ctx, s)
+		return vacant || s.Failure == "" || time.Now().After(*spared) || !a.isAlive(ctx, s)
 	}
 	if !errors.Is(err, fs.ErrNotExist) {
-		*spared = clock.System().Now().Add(maxRetry + timeoutFor(partBytes))
+		*spared = time.Now().Add(maxRetry + timeoutFor(partBytes))
 	}
 
 	// This node's store lacks the last point, or is unavailable.
 	if _, isMember := a.Meta.Member(s.Writer); isMember && s.Writer != a.Node {
 		return false
 	}
-	return len(a.Meta.Members()) == 1 || clock.Sleep(ctx, a.Clock, 3*takeOverAfter, nil) == nil // those that have it go first
+	return len(a.Meta.Members()) == 1 || clock.Sleep(ctx, 3*takeOverAfter, nil) == nil // those that have it go first
 }
 
 // has returns nil if an object is in the store, or at its bucket's root; see root.go.
@@ -142,7 +142,7 @@ func (a *Archiver) inspect(ctx context.Context, err error) {
 		defer trackers[k].End()
 	}
 
-	probed := clock.System().Now()
+	probed := time.Now()
 	var s archiving.State
 	for {
 		for k, tracker := range trackers {
@@ -157,15 +157,15 @@ func (a *Archiver) inspect(ctx context.Context, err error) {
 		if err != nil || s.Number == 0 {
 			pause = reinspectEvery
 		}
-		if clock.Sleep(ctx, a.Clock, pause, nil) != nil {
+		if clock.Sleep(ctx, pause, nil) != nil {
 			return
 		}
 
 		s, _ = a.local.State() // without it, there is no point to look for
-		probes := err != nil || s.Failure != "" || clock.System().Now().Sub(probed) >= probeEvery
+		probes := err != nil || s.Failure != "" || time.Since(probed) >= probeEvery
 		err = a.compare(ctx, s)
 		if err == nil && probes {
-			probed = clock.System().Now()
+			probed = time.Now()
 			err = a.probe(ctx)
 		}
 	}
@@ -200,11 +200,11 @@ func (a *Archiver) compare(ctx context.Context, s archiving.State) error {
 	}
 
 	// The state may be stale, or ahead of the marker.
-	if clock.Sleep(ctx, a.Clock, takeOverAfter, nil) != nil {
+	if clock.Sleep(ctx, takeOverAfter, nil) != nil {
 		return nil
 	}
 
-	reading, cancel := clock.WithTimeout(ctx, a.Clock, a.CallTimeout)
+	reading, cancel := clock.CancelAfter(ctx, a.CallTimeout)
 	defer cancel()
 	s, err := a.current(reading)
 	if err != nil {

@@ -118,13 +118,13 @@ func (a *Archiver) takeTurn(ctx context.Context, seen archiving.State) {
 	writing, stop := context.WithCancel(ctx)
 	var running sync.WaitGroup
 	running.Go(func() { t.write(writing) })
-	for clock.Sleep(ctx, a.Clock, watchEvery, nil) == nil && !t.replaced(ctx) {
+	for clock.Sleep(ctx, watchEvery, nil) == nil && !t.replaced(ctx) {
 	}
 	stop()
 	running.Wait()
 
 	if ctx.Err() != nil && a.Life.Err() == nil {
-		brief, cancel := clock.WithTimeout(a.Life, a.Clock, watchEvery)
+		brief, cancel := clock.CancelAfter(a.Life, watchEvery)
 		defer cancel()
 		_, _ = t.change(brief, func(s *archiving.State) { s.Claim = 0 }) // otherwise the others wait for takeOverAfter
 	}
@@ -141,7 +141,7 @@ func (t *turn) replaced(ctx context.Context) bool {
 	if s, err := t.local.State(); err != nil || s.Claim == t.claim {
 		return false
 	}
-	ctx, cancel := clock.WithTimeout(ctx, t.Clock, t.CallTimeout)
+	ctx, cancel := clock.CancelAfter(ctx, t.CallTimeout)
 	defer cancel()
 	s, err := t.current(ctx)
 	return err == nil && s.Claim != t.claim
@@ -153,7 +153,7 @@ func (t *turn) healthy() bool {
 }
 
 func (m member) update(ctx context.Context, change func(*archiving.State) error) (archiving.State, error) {
-	ctx, cancel := clock.WithTimeout(ctx, m.Clock, m.CallTimeout)
+	ctx, cancel := clock.CancelAfter(ctx, m.CallTimeout)
 	defer cancel()
 	return m.local.Update(ctx, change)
 }
@@ -210,7 +210,7 @@ func (t *turn) write(ctx context.Context) {
 	var retry time.Duration
 	for ctx.Err() == nil {
 		number, wanted := t.rounds.begin()
-		began := clock.System().Now()
+		began := time.Now()
 		paused, err := t.round(ctx)
 		if t.series != nil { // the store has been located
 			startGuard()
@@ -220,7 +220,7 @@ func (t *turn) write(ctx context.Context) {
 			t.resumed = false
 			t.fail(ctx, began, err)
 			retry = backoff.Next(retry, min(250*time.Millisecond, t.cfg.Every), min(maxRetry, t.cfg.Every))
-			_ = clock.Sleep(ctx, t.Clock, max(retry, restPerPause*paused), nil) // the loop checks ctx
+			_ = clock.Sleep(ctx, max(retry, restPerPause*paused), nil) // the loop checks ctx
 			continue
 		}
 
@@ -231,13 +231,13 @@ func (t *turn) write(ctx context.Context) {
 		}
 		t.rounds.end(number)
 
-		_ = clock.Sleep(ctx, t.Clock, minRest, nil)
+		_ = clock.Sleep(ctx, minRest, nil)
 		every := t.cfg.Every
 		if t.last == nil { // the first topic must not wait long
 			every = min(every, firstPointEvery)
 		}
-		if rest := max(every, restPerPause*paused) - clock.System().Now().Sub(began); rest > 0 {
-			_ = clock.Sleep(ctx, t.Clock, rest, wanted)
+		if rest := max(every, restPerPause*paused) - time.Since(began); rest > 0 {
+			_ = clock.Sleep(ctx, rest, wanted)
 		}
 	}
 }
@@ -248,7 +248,7 @@ func (t *turn) fail(ctx context.Context, began time.Time, err error) {
 	if earlier != nil {
 		began = earlier.first
 	}
-	first := t.failing.CompareAndSwap(earlier, &streak{began, clock.System().Now()}) && earlier == nil
+	first := t.failing.CompareAndSwap(earlier, &streak{began, time.Now()}) && earlier == nil
 	if ctx.Err() != nil || errors.Is(err, errNotWriter) {
 		return // the turn is over, which says nothing about the store
 	}
@@ -472,7 +472,7 @@ func (t *turn) noteBreak(s *archiving.State, what string) {
 func (t *turn) recheck(ctx context.Context) error {
 	every := min(recheckEvery, t.cfg.Keep)
 	doubt := t.doubt.Swap(false)
-	if t.last == nil || (!doubt && clock.System().Now().Sub(t.checked) < every && t.checkedAt >= t.Time.Now().Add(-every).UnixMilli()) {
+	if t.last == nil || (!doubt && time.Since(t.checked) < every && t.checkedAt >= t.Time.Now().Add(-every).UnixMilli()) {
 		return nil
 	}
 	_, why, err := t.readLast(ctx)
@@ -485,7 +485,7 @@ func (t *turn) recheck(ctx context.Context) error {
 // readLast reads the last point of the state, or returns why the history cannot be continued.
 func (t *turn) readLast(ctx context.Context) (m *manifest, why string, err error) {
 	s := t.state
-	now := clock.System().Now()
+	now := time.Now()
 	wall := t.Time.Now()
 	if s.Number > 0 {
 		m, err = t.store.manifest(ctx, pointsOf(s.History), s.Number)

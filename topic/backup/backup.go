@@ -95,7 +95,7 @@ func connect(ctx context.Context, node *stele.Node, call string) (*cluster, erro
 
 // bounded calls f with a context that ends after stallTimeout.
 func (c *cluster) bounded(ctx context.Context, f func(context.Context) error) error {
-	limited, cancel := clock.WithTimeout(ctx, c.Clock, stallTimeout)
+	limited, cancel := clock.CancelAfter(ctx, stallTimeout)
 	defer cancel()
 	err := f(limited)
 	if err != nil && limited.Err() != nil && ctx.Err() == nil {

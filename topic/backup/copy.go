@@ -123,7 +123,7 @@ func (p *partitionCopy) open() tap.Log { return p.w.source.Open(&p.w.topics[p.to
 // read returns the next batches from any replica.
 func (p *partitionCopy) read(ctx context.Context, log tap.Log, maxBytes int) (got tap.Read, err error) {
 	err = p.w.bounded(ctx, func(ctx context.Context) error {
-		return request.Retrier{Clock: p.w.Clock, Again: request.NotRefused, Life: p.w.Life}.Do(ctx, func() error {
+		return request.Retrier{Again: request.NotRefused, Life: p.w.Life}.Do(ctx, func() error {
 			node, err := log.Await(ctx, p.end.Offset)
 			if err == nil {
 				got, err = log.Read(ctx, node, p.end, maxBytes)

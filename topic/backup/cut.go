@@ -11,7 +11,6 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
@@ -172,14 +171,14 @@ func (c *cutter) find(ctx context.Context) error {
 
 	var pause time.Duration
 	for attempt := range maxAttempts {
-		began := clock.System().Now()
+		began := time.Now()
 		if err := c.attempt(ctx, pause); err != nil {
 			return err
 		}
-		c.paused += min(pause, clock.System().Now().Sub(began))
+		c.paused += min(pause, time.Since(began))
 
 		// A store of postponed tasks may have been trimmed past the queues of a slow attempt.
-		stale := clock.System().Now().Sub(began) >= postponed.TrimDelay &&
+		stale := time.Since(began) >= postponed.TrimDelay &&
 			slices.ContainsFunc(c.topics, func(t metastore.Topic) bool { return reserved.IsHidden(t.Name) })
 		coordinators, err := c.findCoordinators(ctx)
 		switch {

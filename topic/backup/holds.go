@@ -44,8 +44,8 @@ func (c *cluster) startHolds(ctx context.Context, archive *header) *holds {
 	ctx, cancel := context.WithCancel(ctx)
 	var renewing sync.WaitGroup
 	renewing.Go(func() {
-		for clock.Sleep(ctx, c.Clock, renewEvery, nil) == nil {
-			round, cancel := clock.WithTimeout(ctx, c.Clock, renewEvery)
+		for clock.Sleep(ctx, renewEvery, nil) == nil {
+			round, cancel := clock.CancelAfter(ctx, renewEvery)
 			h.renew(round)
 			cancel()
 		}
@@ -83,7 +83,7 @@ func (h *holds) renew(ctx context.Context) (left int) {
 			r.Op = cut.OpRelease
 		}
 
-		ctx, cancel := clock.WithTimeout(ctx, h.Clock, h.CallTimeout)
+		ctx, cancel := clock.CancelAfter(ctx, h.CallTimeout)
 		defer cancel()
 		_, err := cut.Call(ctx, h.source, all[i], r)
 		released := r.Op == cut.OpRelease && (err == nil || raftlog.OutcomeOf(err) == raftlog.OutcomeRefused)
@@ -112,7 +112,7 @@ func (h *holds) close(ctx context.Context) {
 	if ctx.Err() != nil {
 		patience = h.CallTimeout
 	}
-	ctx, cancel := clock.WithTimeout(context.WithoutCancel(ctx), h.Clock, patience)
+	ctx, cancel := clock.CancelAfter(context.WithoutCancel(ctx), patience)
 	defer cancel()
 
 	if left := h.renew(ctx); left > 0 && h.Life.Err() == nil {

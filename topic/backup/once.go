@@ -170,7 +170,7 @@ func (c *cluster) awaitTurn(ctx context.Context) (claim, error) {
 			return last, nil
 		}
 
-		if err := clock.Sleep(ctx, c.Clock, beatEvery/4, nil); err != nil {
+		if err := clock.Sleep(ctx, beatEvery/4, nil); err != nil {
 			return claim{}, raftlog.Retry(err)
 		}
 	}
@@ -224,7 +224,7 @@ func (c *cluster) attempt(ctx context.Context, last claim, cfg RestoreConfig, op
 		return errTakenOver
 	}
 
-	brief, stop := clock.WithTimeout(context.WithoutCancel(ctx), c.Clock, beatEvery)
+	brief, stop := clock.CancelAfter(context.WithoutCancel(ctx), beatEvery)
 	defer stop()
 	if errors.Is(swap(brief, claim{claimRunning, id}, claim{claimFailed, id}), errTakenOver) { // otherwise the others wait for takeOverAfter
 		return errTakenOver // or it is done after all
@@ -234,7 +234,7 @@ func (c *cluster) attempt(ctx context.Context, last claim, cfg RestoreConfig, op
 
 // beat shows that an attempt is alive, until ctx ends or the attempt is replaced.
 func (c *cluster) beat(ctx context.Context, id uint64) error {
-	for count := 0; clock.Sleep(ctx, c.Clock, beatEvery, nil) == nil; count++ {
+	for count := 0; clock.Sleep(ctx, beatEvery, nil) == nil; count++ {
 		if c.Meta.Barrier(ctx) != nil {
 			continue
 		}

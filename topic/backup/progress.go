@@ -53,7 +53,7 @@ func (r *restore) reportProgress(ctx context.Context) {
 	defer waiting.End()
 
 	p := &r.progress
-	for before := int64(0); clock.Sleep(ctx, r.Clock, reportEvery, nil) == nil; {
+	for before := int64(0); clock.Sleep(ctx, reportEvery, nil) == nil; {
 		done := p.done.Load()
 		fields := []zap.Field{zap.Int64("bytes_done", done)}
 		if p.size != nil {

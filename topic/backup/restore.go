@@ -449,7 +449,7 @@ func (r *restore) incarnations() (all []storage.Incarnation) {
 
 // abandon tries briefly to delete the topics that are still staged, even if ctx has ended.
 func (r *restore) abandon(ctx context.Context) {
-	ctx, cancel := clock.WithTimeout(context.WithoutCancel(ctx), r.Clock, r.CallTimeout)
+	ctx, cancel := clock.CancelAfter(context.WithoutCancel(ctx), r.CallTimeout)
 	defer cancel()
 	all := r.incarnations()
 	if err := fetch.Each(ctx, len(all), func(ctx context.Context, i int) error { return r.loader.Discard(ctx, all[i]) }); err != nil {

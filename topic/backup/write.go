@@ -76,7 +76,7 @@ func Write(ctx context.Context, node *stele.Node, w io.Writer, cfg Config) (_ Su
 
 // noteSuccess records a backup for the cluster's metrics. The backup is valid without that.
 func (c *cluster) noteSuccess(ctx context.Context, began time.Time) {
-	ctx, cancel := clock.WithTimeout(ctx, c.Clock, c.CallTimeout)
+	ctx, cancel := clock.CancelAfter(ctx, c.CallTimeout)
 	defer cancel()
 	if err := c.source.Archiving.NoteBackup(ctx, began); err != nil {
 		c.Logger.Warn("a backup succeeded, but the cluster's metrics may not show it", zap.Error(err))

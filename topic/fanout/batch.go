@@ -3,7 +3,6 @@ package fanout
 import (
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 	entry "github.com/stelelog/stele/topic/internal/batch"
@@ -47,7 +46,7 @@ func (s *sender) read(from, end storage.Offset, maxBytes int) (batch, error) {
 
 	at := fanstate.Moment{
 		Wall:      time.UnixMilli(now.Cutoff(s.link.Delay)).Add(s.link.Delay),
-		Monotonic: clock.System().Now(),
+		Monotonic: time.Now(),
 		End:       end,
 	}
 	if wait := s.schedule.Wait(source.BaseOffset(), source.Stamp(), at); wait > 0 {

@@ -87,7 +87,7 @@ func (s *sender) Next(maxBytes int) (send.Request, error) {
 
 	b, err := s.read(at.Offset, end, maxBytes)
 	if wait := b.wait; err != nil || wait > 0 {
-		return send.Request{Wait: func(ctx context.Context) { _ = clock.Sleep(ctx, s.env.Clock, wait, nil) }}, err
+		return send.Request{Wait: func(ctx context.Context) { _ = clock.Sleep(ctx, wait, nil) }}, err
 	}
 	at.Offset = b.next
 	return s.delivery(at, b), nil

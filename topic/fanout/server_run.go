@@ -27,7 +27,7 @@ func (s *server) Run(ctx context.Context) {
 		senders = map[metastore.Attachment]context.CancelFunc{}
 	)
 	workers.Go(func() { s.saveProgress(ctx) })
-	clock.Loop(ctx, s.env.Clock, s.env.Meta.CaughtUp(), func() (wake clock.Wake) {
+	clock.Loop(ctx, s.env.Meta.CaughtUp(), func() (wake clock.Wake) {
 		wake.On = s.env.Meta.WatchTopic(s.leader.Partition().Incarnation)
 		if s.sync(ctx, 0) != nil {
 			wake.After = backoff.MaxRequest
@@ -80,7 +80,7 @@ func (s *server) saveProgress(ctx context.Context) {
 			case <-moved:
 			case <-ctx.Done():
 			}
-		} else if clock.Sleep(ctx, s.env.Clock, saveAfter, nil) == nil {
+		} else if clock.Sleep(ctx, saveAfter, nil) == nil {
 			cursors, _ := s.cursors()
 			_, _ = s.leader.Propose(ctx, fanstate.Progress(cursors).Command()) // still unsaved if it fails
 		}

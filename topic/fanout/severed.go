@@ -43,13 +43,13 @@ func (s *Service) watchLinks() {
 		attached: map[storage.Incarnation]metastore.Attachment{},
 		severed:  map[lineage.ID]severed{},
 	}
-	clock.Loop(s.env.Life, s.env.Clock, s.env.Meta.CaughtUp(), w.pass)
+	clock.Loop(s.env.Life, s.env.Meta.CaughtUp(), w.pass)
 }
 
 func (w *linkWatch) pass() clock.Wake {
 	_, changed := w.env.Meta.Watch()
 	changes, _ := w.env.Meta.TopicChanges(&w.cursor)
-	now := clock.System().Now()
+	now := time.Now()
 	for _, c := range changes {
 		w.observe(c, now)
 	}

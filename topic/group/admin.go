@@ -132,7 +132,7 @@ func (s *Service) info(ctx context.Context, g *groupstate.Group) Info {
 	}
 
 	info.Partitions = make([]Partition, len(slots))
-	fetch.Gather(s.env.Clock, len(slots), func(i int) {
+	fetch.Gather(len(slots), func(i int) {
 		p := &info.Partitions[i]
 		*p = s.progress(ctx, topics[i], slots[i])
 		if unlisted[p.Topic] {
@@ -148,7 +148,7 @@ func (s *Service) info(ctx context.Context, g *groupstate.Group) Info {
 }
 
 func (s *Service) progress(ctx context.Context, t *metastore.Topic, slot groupstate.Slot) Partition {
-	ctx, cancel := clock.WithTimeout(ctx, s.env.Clock, boundsWait)
+	ctx, cancel := clock.CancelAfter(ctx, boundsWait)
 	defer cancel()
 
 	at, err := fetch.Resume(ctx, s.source, ext.Partition{Incarnation: t.Incarnation, Index: slot.Index}, slot.Position)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"time"
 
 	"github.com/stelelog/stele/internal/labeled"
 	"github.com/stelelog/stele/internal/problem"
@@ -181,7 +182,7 @@ func (c *Consumer) revokeLocked(k *claim) {
 	c.poller.revoke.set()
 
 	// An application that does not finish must not keep the partition from its next owner.
-	timer := c.service.env.Clock.AfterFunc(c.cfg.RevokeTimeout, func() {
+	timer := time.AfterFunc(c.cfg.RevokeTimeout, func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if k.owned() {

@@ -161,16 +161,15 @@ func (c *Consumer) await(ctx context.Context, want map[*claim]ext.Position) (err
 }
 
 func (c *Consumer) commitLoop() {
-	clk := c.service.env.Clock
 	for c.lifetime.Err() == nil {
 		select {
 		case <-c.committer.dirty:
-			_ = clock.Sleep(c.lifetime, clk, c.cfg.CommitInterval, c.committer.urgent)
+			_ = clock.Sleep(c.lifetime, c.cfg.CommitInterval, c.committer.urgent)
 		case <-c.committer.urgent:
 		case <-c.lifetime.Done():
 		}
 		if c.lifetime.Err() == nil {
-			_ = request.Retrier{Clock: clk, Again: request.Always}.Do(c.lifetime, c.sendCommits) // it fails only when the consumer ends
+			_ = request.Retrier{Again: request.Always}.Do(c.lifetime, c.sendCommits) // it fails only when the consumer ends
 		}
 	}
 }

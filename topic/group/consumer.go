@@ -259,11 +259,10 @@ func (c *Consumer) revokeAll(ctx context.Context) error {
 
 // withGrace returns a context that ends exitGrace after ctx, or after limit.
 func (c *Consumer) withGrace(ctx context.Context, limit time.Duration) (context.Context, context.CancelFunc) {
-	clk := c.service.env.Clock
 	detached, expire := context.WithCancelCause(context.WithoutCancel(ctx))
-	graceful, cancel := clock.WithTimeout(detached, clk, limit)
+	graceful, cancel := clock.CancelAfter(detached, limit)
 	stop := context.AfterFunc(ctx, func() {
-		_ = clock.Sleep(graceful, clk, exitGrace, nil)
+		_ = clock.Sleep(graceful, exitGrace, nil)
 		expire(ctx.Err())
 	})
 	return graceful, func() { stop(); cancel(); expire(nil) }

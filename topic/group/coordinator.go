@@ -178,7 +178,7 @@ func (c *coordinator) heartbeat(ctx context.Context, r groupstate.Request) ([]by
 			return out.Encode(), nil
 		}
 
-		if err := clock.Sleep(ctx, c.env.Clock, left, changed); err != nil {
+		if err := clock.Sleep(ctx, left, changed); err != nil {
 			return nil, raftlog.Retry(err)
 		}
 	}
@@ -202,10 +202,10 @@ func (c *coordinator) Run(ctx context.Context) {
 			return nil
 		})
 
-		timer := c.env.Clock.NewTimer(wait)
-		_ = clock.Sleep(ctx, c.env.Clock, minPass, nil)
+		timer := time.NewTimer(wait)
+		_ = clock.Sleep(ctx, minPass, nil)
 		select {
-		case <-timer.C():
+		case <-timer.C:
 		case <-metadata:
 		case <-revised:
 		case <-ctx.Done():

@@ -2,6 +2,7 @@ package group
 
 import (
 	"fmt"
+	"time"
 
 	"go.uber.org/zap"
 
@@ -17,7 +18,7 @@ func (d *dispatcher) watch(t *task) {
 	r := t.record
 	limit := d.cfg.ProcessTimeout + d.cfg.RevokeTimeout
 	finished := make(chan *task, 1)
-	timer := d.service.env.Clock.NewTimer(limit)
+	timer := time.NewTimer(limit)
 	defer timer.Stop()
 
 	go d.work(&task{record: r, window: t.window}, finished)
@@ -27,7 +28,7 @@ func (d *dispatcher) watch(t *task) {
 		t.err = call.err
 		d.finished <- t
 		return
-	case <-timer.C():
+	case <-timer.C:
 	}
 
 	err := fmt.Errorf("%w of %v, and has not returned after %v", ErrProcessTimeout, d.cfg.ProcessTimeout, limit)

@@ -21,7 +21,7 @@ func (c *Consumer) watchLetterRight() {
 	denied := env.Problems.Track(problem.DeadLettersDenied)
 	defer denied.End()
 
-	for wait := time.Duration(0); clock.Sleep(c.open, env.Clock, wait, nil) == nil; wait = recheckRight {
+	for wait := time.Duration(0); clock.Sleep(c.open, wait, nil) == nil; wait = recheckRight {
 		t, err := env.Meta.Topic(c.cfg.DeadLetter)
 		if err == nil {
 			err = c.service.topics.Internals().CheckWrite(c.open, ext.Partition{Incarnation: t.Incarnation})

@@ -169,7 +169,7 @@ func (run runner) afterFailure(ctx context.Context, r *Record, f failure) (proce
 	if !f.snoozed {
 		log.Warn("consumer handler failed; retrying", zap.Error(f.cause))
 	}
-	_ = clock.Sleep(ctx, run.service.env.Clock, f.delay, nil)
+	_ = clock.Sleep(ctx, f.delay, nil)
 	return false
 }
 
@@ -194,7 +194,7 @@ func (run runner) setAside(ctx context.Context, log *zap.Logger, r *Record, f fa
 		if tries == 1 && ctx.Err() == nil {
 			log.Warn("cannot append a dead letter; retrying", zap.Error(err))
 		}
-		_ = clock.Sleep(ctx, run.service.env.Clock, backoff.Nth(tries, firstLetterPause, lastLetterPause), nil)
+		_ = clock.Sleep(ctx, backoff.Nth(tries, firstLetterPause, lastLetterPause), nil)
 	}
 	return false
 }
@@ -265,7 +265,7 @@ func (c *Consumer) stallLocked(k *claim, err error) {
 	k.blocked.report(k, problem.PartitionBlocked, k.delivered.Offset, err)
 	c.service.source.Go(func() {
 		c.log.Error("consumer cannot continue in a partition until the group is moved or SkipRemoved is set", zap.Error(err))
-		if clock.Sleep(k.lifetime, c.service.env.Clock, stallPause, nil) == nil {
+		if clock.Sleep(k.lifetime, stallPause, nil) == nil {
 			c.mu.Lock()
 			defer c.mu.Unlock()
 			k.stalled = false

@@ -6,7 +6,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/labeled"
 	"github.com/stelelog/stele/internal/once"
 	"github.com/stelelog/stele/internal/since"
@@ -70,7 +69,7 @@ func (s *Service) Stats() Stats {
 }
 
 // now measures leases, which must not follow steps of the node's wall clock.
-func now() time.Time { return clock.System().Now() }
+func now() time.Time { return time.Now() }
 
 // The system topic whose partitions hold the groups.
 const (

@@ -3,6 +3,7 @@ package group
 import (
 	"context"
 	"errors"
+	"time"
 
 	"go.uber.org/zap"
 
@@ -102,7 +103,7 @@ func (c *Consumer) keepSession(known groupstate.Revision) {
 			c.fail(err)
 			<-c.lifetime.Done() // the timer still has to end the lease
 		default:
-			pause.Wait(c.lifetime, c.service.env.Clock, nil)
+			pause.Wait(c.lifetime, nil)
 		}
 
 		timer.Stop()
@@ -110,10 +111,10 @@ func (c *Consumer) keepSession(known groupstate.Revision) {
 	}
 }
 
-func (c *Consumer) watchLease() clock.Stopper {
+func (c *Consumer) watchLease() *time.Timer {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.service.env.Clock.AfterFunc(c.mu.lease.Sub(now()), func() {
+	return time.AfterFunc(c.mu.lease.Sub(now()), func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.checkLeaseLocked()
@@ -135,7 +136,7 @@ func (c *Consumer) heartbeat(ctx context.Context, known groupstate.Revision) (gr
 	}
 
 	// The attempt must time out before ctx, so that the next one tries another node.
-	ctx, cancel := clock.WithTimeout(ctx, c.service.env.Clock, q.Timeout+interval/4)
+	ctx, cancel := clock.CancelAfter(ctx, q.Timeout+interval/4)
 	defer cancel()
 	sent := now()
 	b, err := c.service.source.Call(request.WithListening(ctx), q)

@@ -10,7 +10,6 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/drain"
 	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/topic"
@@ -21,7 +20,7 @@ import (
 // take the partitions from one whose application has stopped consuming.
 
 // An idleTimer runs between two calls. Its address tells a late callback that it is stale.
-type idleTimer struct{ clock.Stopper }
+type idleTimer struct{ *time.Timer }
 
 func (c *Config) idleTimeout() time.Duration { return cmp.Or(c.IdleTimeout, 5*time.Minute) }
 
@@ -57,7 +56,7 @@ func (c *Consumer) expectCall(d time.Duration) {
 
 	timer := new(idleTimer)
 	c.mu.idle = timer
-	timer.Stopper = c.service.env.Clock.AfterFunc(d, func() {
+	timer.Timer = time.AfterFunc(d, func() {
 		c.mu.Lock()
 		left := c.mu.idle == timer && c.stepAwayLocked()
 		c.mu.Unlock()
@@ -133,7 +132,7 @@ func (c *Consumer) limit(ctx context.Context, site *hostcall.Site, r *Record, f 
 	defer cancel(nil)
 
 	fired := make(chan struct{})
-	timer := c.service.env.Clock.AfterFunc(c.cfg.ProcessTimeout, func() {
+	timer := time.AfterFunc(c.cfg.ProcessTimeout, func() {
 		defer close(fired)
 		cancel(ErrProcessTimeout)
 		if c.letters != nil { // a partition that moves would lose its count of attempts

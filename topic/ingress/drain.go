@@ -114,7 +114,7 @@ func (s *Service) keepMarker() {
 
 	ctx, done := context.WithCancel(s.env.Life)
 	defer done()
-	clock.Loop(ctx, s.env.Clock, s.env.Meta.CaughtUp(), func() clock.Wake {
+	clock.Loop(ctx, s.env.Meta.CaughtUp(), func() clock.Wake {
 		_, changed := s.env.Meta.Watch()
 		g.mu.Lock()
 		staying := s.staying()

@@ -99,7 +99,7 @@ func Open(m *topic.Manager, cfg Config) (_ *Service, err error) {
 		env:        host.Env(),
 		router:     outbox.NewRouter(m),
 		unsynced:   semaphore.NewWeighted(maxUnsynced),
-		opened:     clock.System().Now(),
+		opened:     time.Now(),
 		disposable: cfg.Disposable,
 	}
 	s.router.Offline = true
@@ -268,7 +268,7 @@ func (s *Service) awaitAbandoned(w *spool.Write, size int64) {
 func (s *Service) awaitDelivery(ctx context.Context, d Delivery) error {
 	if _, ok := ctx.Deadline(); !ok {
 		var cancel context.CancelFunc
-		ctx, cancel = clock.WithTimeout(ctx, s.env.Clock, s.env.CallTimeout)
+		ctx, cancel = clock.CancelAfter(ctx, s.env.CallTimeout)
 		defer cancel()
 	}
 
@@ -294,11 +294,11 @@ func (s *Service) awaitMetadata(ctx context.Context) error {
 		}
 
 		// With a leader in sight, catching up is worth a longer wait.
-		waited := clock.System().Now().Sub(s.opened) - startupGrace
+		waited := time.Since(s.opened) - startupGrace
 		if leader, _ := meta.Leader(); (waited >= 0 && leader == 0) || waited >= s.env.CallTimeout {
 			return meta.Require(since.Extensions)
 		}
-		_ = clock.Sleep(ctx, s.env.Clock, startupGrace/30, meta.CaughtUp()) // the loop checks ctx
+		_ = clock.Sleep(ctx, startupGrace/30, meta.CaughtUp()) // the loop checks ctx
 	}
 	return raftlog.Retry(ctx.Err())
 }

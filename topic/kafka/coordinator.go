@@ -64,7 +64,7 @@ type liveGroup struct {
 	name   string
 	holder groupstate.MemberID // 0 until the group is held
 	size   int64               // taken from coordinator.room
-	timer  clock.Stopper
+	timer  *time.Timer
 	held   notify.Signal // holder has changed, or the group has ended
 	wake   chan struct{} // tells keep to look at the group
 	done   chan struct{} // closed when keep has returned
@@ -244,7 +244,7 @@ func (k *coordinator) settleLocked(g *liveGroup) {
 		k.ending[g.name] = g
 		g.held.Broadcast()
 	} else {
-		g.timer = clock.System().AfterFunc(wait, func() { k.update(g, func() {}) })
+		g.timer = time.AfterFunc(wait, func() { k.update(g, func() {}) })
 	}
 
 	if len(g.members) == 0 || g.unsaved != nil {
@@ -292,7 +292,7 @@ func (k *coordinator) keep(g *liveGroup, holder groupstate.MemberID) {
 			})
 			renewed = began
 		default:
-			err = clock.Sleep(k.lifetime, clock.System(), leaseRenewal-began.Sub(renewed), g.wake)
+			err = clock.Sleep(k.lifetime, leaseRenewal-began.Sub(renewed), g.wake)
 		}
 	}
 

@@ -55,7 +55,7 @@ func (s *server) epochsOf(ctx context.Context, partitions []ext.Partition) []par
 	lookups, begun := s.epochs.find(s.env.Meta, partitions)
 	if len(begun) > 0 {
 		s.running.Go(func() {
-			fetch.Gather(s.env.Clock, len(begun), func(i int) { s.lookUpEpoch(begun[i]) })
+			fetch.Gather(len(begun), func(i int) { s.lookUpEpoch(begun[i]) })
 		})
 	}
 
@@ -108,7 +108,7 @@ func (s *server) lookUpEpoch(l *epochLookup) {
 		defer s.epochs.mu.Unlock()
 		return request.Transient(err) && now().Sub(l.wanted) < outageMemory
 	}
-	err := request.Retrier{Clock: s.env.Clock, Again: again}.Do(s.lifetime, func() error {
+	err := request.Retrier{Again: again}.Do(s.lifetime, func() error {
 		at, err := fetch.Resume(s.lifetime, s.host, l.partition, ext.Position{})
 		l.result.epoch = at.Epoch
 		return err
@@ -156,7 +156,7 @@ func (s *server) resume(ctx context.Context, partitions []ext.Partition, positio
 
 	ctx, cancel := withTimeout(ctx, 2*electionWait)
 	defer cancel()
-	fetch.Gather(s.env.Clock, len(outdated), func(n int) {
+	fetch.Gather(len(outdated), func(n int) {
 		i := outdated[n]
 		var err error
 		if positions[i], err = fetch.Resume(ctx, s.host, partitions[i], positions[i]); err != nil {

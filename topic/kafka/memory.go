@@ -155,7 +155,7 @@ func (c *claim) grow(ctx context.Context, n int) error {
 
 	for {
 		m.evict()
-		err := clock.Sleep(ctx, clock.System(), stallTimeout/4, w.granted)
+		err := clock.Sleep(ctx, stallTimeout/4, w.granted)
 
 		// The memory may have been granted just as ctx ended, so only the claim shows the result.
 		m.mu.Lock()

@@ -116,7 +116,7 @@ func (c *call) awaitLeaders(ctx context.Context, topics []*metastore.Topic) *vie
 			return v
 		}
 
-		_ = clock.Sleep(ctx, clock.System(), electionPoll, nil)
+		_ = clock.Sleep(ctx, electionPoll, nil)
 	}
 }
 

@@ -11,7 +11,6 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/msglimit"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -275,7 +274,7 @@ func (c *call) forward(ctx context.Context, to route, batch []byte) (base storag
 // untilAdmitted repeats f while its partition is overloaded. Failing instead would
 // let the client's later batches overtake this one.
 func untilAdmitted(ctx context.Context, f func() error) error {
-	return request.Retrier{Clock: clock.System(), Again: request.On(raftlog.ErrOverloaded)}.Do(ctx, f)
+	return request.Retrier{Again: request.On(raftlog.ErrOverloaded)}.Do(ctx, f)
 }
 
 // awaitAppend fills in the response, and returns the error of the append.

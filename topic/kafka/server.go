@@ -74,7 +74,7 @@ func awaitNode(ctx context.Context, node *stele.Node) (parts adapter.Parts, err 
 	again := func(err error) bool {
 		return !errors.Is(err, stele.ErrClosed) && raftlog.OutcomeOf(err) == raftlog.OutcomeRetry
 	}
-	err = request.Retrier{Clock: clock.System(), Again: again}.Do(ctx, func() (err error) {
+	err = request.Retrier{Again: again}.Do(ctx, func() (err error) {
 		parts, err = node.Internals().Await(ctx, "kafka.Serve", since.Extensions)
 		return err
 	})
@@ -179,7 +179,7 @@ func (s *server) serve(ctx context.Context, l net.Listener, closeListener func()
 				return err
 			}
 			s.log.Warn("cannot accept a connection", zap.Error(err))
-			pause.Wait(s.lifetime, clock.System(), nil)
+			pause.Wait(s.lifetime, nil)
 			continue
 		}
 
@@ -204,10 +204,10 @@ func (s *server) serve(ctx context.Context, l net.Listener, closeListener func()
 func (s *server) atVersion5() bool { return s.env.Meta.ClusterVersion() >= since.KafkaState }
 
 // now measures deadlines and sessions, which must not follow the node's wall clock.
-func now() time.Time { return clock.System().Now() }
+func now() time.Time { return time.Now() }
 
 func withTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
-	return clock.WithTimeout(ctx, clock.System(), d)
+	return clock.CancelAfter(ctx, d)
 }
 
 func millis(ms int32) time.Duration { return time.Duration(ms) * time.Millisecond }

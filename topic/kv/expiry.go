@@ -51,7 +51,7 @@ func (s *Store) proposeChecked(ctx context.Context, c kvstate.Command) (kvstate.
 		default:
 			pause = backoff.Next(pause, 50*time.Millisecond, 2*time.Second)
 			waited += pause
-			if err := clock.Sleep(ctx, clock.System(), pause, nil); err != nil {
+			if err := clock.Sleep(ctx, pause, nil); err != nil {
 				return kvstate.Response{}, raftlog.Retry(err)
 			}
 		}

@@ -105,7 +105,7 @@ func (s *Store) Modify(ctx context.Context, key string, f func(Entry) (Op, error
 		}
 
 		// With equal pauses, the same callers would collide again.
-		if clock.Sleep(ctx, clock.System(), rand.N(pause.Next()), nil) != nil {
+		if clock.Sleep(ctx, rand.N(pause.Next()), nil) != nil {
 			return 0, raftlog.Retry(ctx.Err())
 		}
 	}

@@ -54,7 +54,7 @@ func (s *Set) acquire(ctx context.Context, name string, opts Options, wait bool)
 			left := make(chan struct{})
 			go func() { l.abandon(); close(left) }()
 			if queued {
-				_ = clock.Sleep(s.handle.Life(), monotonic, leaveTime, left)
+				_ = clock.Sleep(s.handle.Life(), leaveTime, left)
 			}
 		}
 	}()
@@ -63,19 +63,19 @@ func (s *Set) acquire(ctx context.Context, name string, opts Options, wait bool)
 	var r leasestate.Response
 	attempt := func() (err error) {
 		c.Op = s.acquireOp(wait)
-		sent = monotonic.Now()
+		sent = time.Now()
 		r, err = s.propose(ctx, c)
 		inDoubt = inDoubt || request.IsUnknown(err)
 		return err
 	}
 
-	retrier := request.Retrier{Clock: monotonic, Again: func(err error) bool { return wait && !s.isFinal(err) }}
+	retrier := request.Retrier{Again: func(err error) bool { return wait && !s.isFinal(err) }}
 	for pause := new(backoff.Request); ; {
 		switch err = retrier.Do(ctx, attempt); {
 		case err != nil:
 		case r.Status == leasestate.StatusGranted:
 			inDoubt = true
-			if monotonic.Now().Sub(sent) < l.ttl/2 {
+			if time.Since(sent) < l.ttl/2 {
 				l.begin(Token(r.Token), sent)
 				return l, nil
 			}
@@ -89,7 +89,7 @@ func (s *Set) acquire(ctx context.Context, name string, opts Options, wait bool)
 			c.Token = r.Token
 			err = s.pollWhile(ctx, r.Status, leasestate.AwaitTurn(name, r.Token))
 		case r.Status == leasestate.StatusFree: // and left to its waiters
-			pause.Wait(ctx, monotonic, nil)
+			pause.Wait(ctx, nil)
 		case !wait:
 			return nil, ErrHeld
 		default: // there is no queue, or no room in it

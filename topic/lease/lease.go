@@ -68,7 +68,7 @@ func (l *Lease) free(ctx context.Context) error {
 func (l *Lease) abandon() { _ = l.freeSoon() }
 
 func (l *Lease) freeSoon() error {
-	ctx, cancel := clock.WithTimeout(l.set.handle.Life(), monotonic, min(l.ttl, releaseTime))
+	ctx, cancel := clock.CancelAfter(l.set.handle.Life(), min(l.ttl, releaseTime))
 	defer cancel()
 	return l.free(ctx)
 }
@@ -90,16 +90,16 @@ func (l *Lease) begin(token Token, sent time.Time) {
 // extend renews a lease that was last renewed by a command sent at the given time, and returns
 // the time of the new one. If it cannot, it ends the lease.
 func (l *Lease) extend(last time.Time) (sent time.Time) {
-	until := func(d time.Duration) time.Duration { return last.Add(d).Sub(monotonic.Now()) }
+	until := func(d time.Duration) time.Duration { return time.Until(last.Add(d)) }
 	// A timer of its own ends the lease on time, whatever the renewal waits for.
-	defer monotonic.AfterFunc(until(l.ttl-l.ttl/5), func() { l.end(ErrLost) }).Stop()
-	if clock.Sleep(l.ctx, monotonic, until(l.ttl/4), nil) != nil {
+	defer time.AfterFunc(until(l.ttl-l.ttl/5), func() { l.end(ErrLost) }).Stop()
+	if clock.Sleep(l.ctx, until(l.ttl/4), nil) != nil {
 		return sent
 	}
 
 	renew := leasestate.Command{Op: leasestate.OpRenew, Name: l.name, Lease: leasestate.Lease{Token: uint64(l.token)}}
-	_ = request.Retrier{Clock: monotonic, Again: request.Always}.Do(l.ctx, func() error { // it fails only once the lease has ended
-		sent = monotonic.Now() // before the proposal, so that the holder's deadline precedes the store's
+	_ = request.Retrier{Again: request.Always}.Do(l.ctx, func() error { // it fails only once the lease has ended
+		sent = time.Now() // before the proposal, so that the holder's deadline precedes the store's
 		r, err := l.set.propose(l.ctx, renew)
 		if (err == nil && r.Status != leasestate.StatusGranted) || errors.Is(err, stele.ErrTopicDeleted) {
 			l.end(ErrLost)

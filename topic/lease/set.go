@@ -26,7 +26,6 @@ import (
 	"time"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/internal/storeerr"
@@ -49,9 +48,6 @@ var (
 	// ErrReleased is the cause of a lease's context after Release.
 	ErrReleased = raftlog.Refused(errors.New("lease: released"))
 )
-
-// monotonic is the clock of leases. The node's own may be set.
-var monotonic = clock.System()
 
 // A Token identifies one tenure of a lease. It is positive, fits an int64, and is greater
 // than all earlier tokens of its set, also after a forced recovery. After a restore, or if the

@@ -5,7 +5,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
@@ -204,7 +203,7 @@ func (c *cache) storeLocked(e *cached, chunk *chunk) {
 
 // sweepLocked forgets idle cursors, which raises the share of the others.
 func (c *cache) sweepLocked() {
-	now := clock.System().Now()
+	now := time.Now()
 	if now.Sub(c.swept) < cacheIdle {
 		return
 	}

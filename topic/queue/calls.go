@@ -83,12 +83,12 @@ func (q *Queue) exchange(ctx context.Context, p uint32, c *call, patience time.D
 
 // await waits for c's reply, or returns the reason to stop waiting.
 func (q *Queue) await(ctx context.Context, c *call, patience time.Duration) error {
-	var timer clock.Timer
+	var timer *time.Timer
 	var late <-chan time.Time
 	if patience > 0 {
-		timer = q.service.env.Clock.NewTimer(patience)
+		timer = time.NewTimer(patience)
 		defer timer.Stop()
-		late = timer.C()
+		late = timer.C
 	}
 
 	for stalled := false; ; stalled = true {
@@ -112,7 +112,7 @@ func (q *Queue) await(ctx context.Context, c *call, patience time.Duration) erro
 
 // enqueue returns the callQueue that will answer c, or nil if the node is closed.
 func (q *Queue) enqueue(p uint32, c *call) *callQueue {
-	now := clock.System().Now()
+	now := time.Now()
 	q.callQueues.mu.Lock()
 	defer q.callQueues.mu.Unlock()
 
@@ -157,12 +157,12 @@ func (q *Queue) gather(p uint32, cq *callQueue) {
 		return
 	}
 
-	timer := q.service.env.Clock.NewTimer(gatherTime)
+	timer := time.NewTimer(gatherTime)
 	defer timer.Stop()
 	select {
 	case <-gathered:
 	case <-busy: // also when the workers stop or the node closes
-	case <-timer.C():
+	case <-timer.C:
 	}
 }
 
@@ -188,10 +188,10 @@ func (q *Queue) abandon(cq *callQueue, c *call, cause error) error {
 // awaitAbandoned waits, for at most patience, until the leases of abandoned calls are released.
 func (q *Queue) awaitAbandoned() {
 	env := &q.service.env
-	ctx, cancel := clock.WithTimeout(env.Life, env.Clock, patience)
+	ctx, cancel := clock.CancelAfter(env.Life, patience)
 	defer cancel()
 
-	clock.Loop(ctx, env.Clock, nil, func() clock.Wake {
+	clock.Loop(ctx, nil, func() clock.Wake {
 		released := q.callQueues.released.Wait()
 		if q.callQueues.abandoned.Load() == 0 {
 			cancel()
@@ -238,7 +238,7 @@ func (q *Queue) dequeue(p uint32, cq *callQueue) (calls []*call, acks []queuesta
 	}
 
 	cq.waiting = slices.Delete(cq.waiting, 0, len(calls))
-	cq.sent = clock.System().Now()
+	cq.sent = time.Now()
 	if len(calls) == 0 && q.callQueues.byPartition[p] == cq {
 		delete(q.callQueues.byPartition, p)
 	}
@@ -258,7 +258,7 @@ func (q *Queue) send(p uint32, acks []queuestate.Item, limit int) (r reply) {
 	}
 
 	var available int
-	began := clock.System().Now()
+	began := time.Now()
 	response, err := q.service.host.Call(q.service.env.Life, request)
 	r.err = err
 	if err == nil {
@@ -266,14 +266,14 @@ func (q *Queue) send(p uint32, acks []queuestate.Item, limit int) (r reply) {
 	}
 	r.more = available > 0
 	if len(r.messages) > 0 {
-		q.deliveries.NoteTime(len(response), began, clock.System().Now())
+		q.deliveries.NoteTime(len(response), began, time.Now())
 	}
 
 	if limit > 0 {
 		q.poller.update(p, report{
 			committed: r.err == nil,
 			leased:    len(r.messages) > 0,
-			took:      clock.System().Now().Sub(began),
+			took:      time.Since(began),
 			available: available,
 			err:       r.err,
 		})

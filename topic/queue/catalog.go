@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
@@ -60,11 +61,11 @@ func (s *Service) anyCatalog(ctx context.Context, t metastore.Topic, name string
 			cancel()
 		}
 	}
-	defer s.env.Clock.AfterFunc(min(patience, s.env.CallTimeout)/2, func() { s.host.Go(askOthers) }).Stop()
+	defer time.AfterFunc(min(patience, s.env.CallTimeout)/2, func() { s.host.Go(askOthers) }).Stop()
 
 	catalog, err := s.list(ctx, home(t))
 	if errors.Is(err, topic.ErrLost) {
-		defer s.env.Clock.AfterFunc(s.env.CallTimeout, cancel).Stop()
+		defer time.AfterFunc(s.env.CallTimeout, cancel).Stop()
 		askOthers()
 	}
 	if copied := found.Load(); err != nil && copied != nil {
@@ -82,7 +83,7 @@ func (s *Service) copyOfCatalog(ctx context.Context, t metastore.Topic) []queues
 	var answered atomic.Bool
 	for len(t.Partitions) > 1 {
 		_ = eachPartition(len(t.Partitions)-1, func(i uint32) error {
-			attempt, stop := clock.WithTimeout(ctx, s.env.Clock, patience)
+			attempt, stop := clock.CancelAfter(ctx, patience)
 			defer stop()
 			catalog, err := s.list(attempt, ext.Partition{Incarnation: t.Incarnation, Index: i + 1})
 			if err == nil {
@@ -94,7 +95,7 @@ func (s *Service) copyOfCatalog(ctx context.Context, t metastore.Topic) []queues
 			}
 			return ctx.Err()
 		})
-		if answered.Load() || clock.Sleep(ctx, s.env.Clock, patience/4, s.env.Life.Done()) != nil || s.env.Life.Err() != nil {
+		if answered.Load() || clock.Sleep(ctx, patience/4, s.env.Life.Done()) != nil || s.env.Life.Err() != nil {
 			break
 		}
 	}

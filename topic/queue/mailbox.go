@@ -220,7 +220,7 @@ func (m *mailbox) know(ctx context.Context, p uint32) (err error) {
 		return nil
 	}
 
-	ctx, cancel := clock.WithTimeout(ctx, m.env.Clock, m.env.CallTimeout)
+	ctx, cancel := clock.CancelAfter(ctx, m.env.CallTimeout)
 	defer cancel()
 	if m.marksOnly {
 		t.Ledger, err = m.readMark(ctx, p)
@@ -253,7 +253,7 @@ func (m *mailbox) readMark(ctx context.Context, p uint32) (copystate.Ledger, err
 // settledEverywhere returns the offsets that hold no waiting letter according to all ledgers. If a partition
 // is slow to answer, it returns none, for that partition may have no letters to ask about.
 func (m *mailbox) settledEverywhere(ctx context.Context) copystate.Ranges {
-	ctx, cancel := clock.WithTimeout(ctx, m.env.Clock, patience)
+	ctx, cancel := clock.CancelAfter(ctx, patience)
 	defer cancel()
 	if m.marksOnly || m.offsets.From >= m.offsets.To || m.knowAll(ctx) != nil {
 		return nil

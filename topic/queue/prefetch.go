@@ -5,8 +5,6 @@ import (
 	"errors"
 	"sync"
 	"time"
-
-	"github.com/stelelog/stele/internal/clock"
 )
 
 const (
@@ -27,7 +25,6 @@ var errHandlersBusy = errors.New("all handlers are busy")
 //
 // It is safe for concurrent use. A nil prefetcher ends no worker.
 type prefetcher struct {
-	clock    clock.Clock
 	handlers chan struct{} // holds a token for each call of the handler
 	limit    int           // of workers
 	start    func()        // starts a worker
@@ -38,9 +35,8 @@ type prefetcher struct {
 	shrunk  chan time.Time // closed and replaced when target falls
 }
 
-func newPrefetcher(c clock.Clock, handlers, prefetch int, start func()) *prefetcher {
+func newPrefetcher(handlers, prefetch int, start func()) *prefetcher {
 	return &prefetcher{
-		clock:    c,
 		handlers: make(chan struct{}, handlers),
 		limit:    handlers + prefetch,
 		start:    start,
@@ -84,12 +80,12 @@ func (p *prefetcher) acquire(ctx context.Context) bool {
 	default:
 	}
 
-	timer := p.clock.NewTimer(maxPrefetchWait)
+	timer := time.NewTimer(maxPrefetchWait)
 	defer timer.Stop()
 	select {
 	case p.handlers <- struct{}{}:
 		return true
-	case <-timer.C():
+	case <-timer.C:
 		p.shrink()
 	case <-ctx.Done():
 	}
@@ -99,7 +95,7 @@ func (p *prefetcher) acquire(ctx context.Context) bool {
 // release ends the call of the handler for a message that arrived at a monotonic time.
 func (p *prefetcher) release(arrived time.Time) {
 	<-p.handlers
-	if clock.System().Now().Sub(arrived) < quickJob {
+	if time.Since(arrived) < quickJob {
 		p.grow()
 	}
 }

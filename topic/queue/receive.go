@@ -99,9 +99,9 @@ func (q *Queue) ReceiveWithin(ctx context.Context, limit int, wait time.Duration
 		return nil, err
 	}
 
-	timer := q.service.env.Clock.NewTimer(wait)
+	timer := time.NewTimer(wait)
 	defer timer.Stop()
-	if messages, err = q.receive(ctx, limit, timer.C(), nil); len(messages) > 0 || err != nil {
+	if messages, err = q.receive(ctx, limit, timer.C, nil); len(messages) > 0 || err != nil {
 		return messages, err
 	}
 	if err := q.service.stop.Reason(); err != nil {
@@ -127,7 +127,7 @@ func (q *Queue) ReceiveWithin(ctx context.Context, limit int, wait time.Duration
 
 // survey asks each partition how many records it has available, with a Lease of none.
 func (q *Queue) survey(ctx context.Context) []report {
-	ctx, cancel := clock.WithTimeout(ctx, q.service.env.Clock, patience)
+	ctx, cancel := clock.CancelAfter(ctx, patience)
 	defer cancel()
 	format := q.service.format()
 	reports := make([]report, q.service.knownPartitions(q.home))
@@ -164,7 +164,7 @@ func (q *Queue) receive(ctx context.Context, limit int, timeout <-chan time.Time
 		}
 
 		if p, ok := q.pick(limit, anyPartition); ok {
-			r := q.exchange(ctx, p, &call{limit: limit}, wait+q.deliveries.Delay(clock.System().Now()))
+			r := q.exchange(ctx, p, &call{limit: limit}, wait+q.deliveries.Delay(time.Now()))
 			if len(r.messages) > 0 || refused(r.err) {
 				return r.messages, r.err
 			}
@@ -212,7 +212,7 @@ func (q *Queue) addIdle(n int) {
 // watches the others. Unless only is anyPartition, it fails if that is another one.
 func (q *Queue) pick(limit, only int) (partition uint32, ok bool) {
 	pl := &q.poller
-	now := clock.System().Now()
+	now := time.Now()
 	pl.mu.Lock()
 	defer pl.mu.Unlock()
 
@@ -278,11 +278,11 @@ func (q *Queue) scan() int {
 func (q *Queue) watch(p uint32, known source) {
 	env := &q.service.env
 	if known.pause > 0 {
-		_ = clock.Sleep(env.Life, env.Clock, known.pause, nil) // the call reports a closed node
+		_ = clock.Sleep(env.Life, known.pause, nil) // the call reports a closed node
 	}
 	if known.leasing != nil {
 		// Until the lease is committed, each watch would report its records again and wake more workers.
-		_ = clock.Sleep(env.Life, env.Clock, turnTime, known.leasing)
+		_ = clock.Sleep(env.Life, turnTime, known.leasing)
 	}
 
 	origin := 0
@@ -322,7 +322,7 @@ func (pl *poller) update(p uint32, r report) {
 		s.leasing = nil
 	}
 	if r.leased {
-		s.leased = [2]time.Time{s.leased[1], clock.System().Now()}
+		s.leased = [2]time.Time{s.leased[1], time.Now()}
 	}
 
 	s.available = r.available
@@ -352,7 +352,7 @@ func (pl *poller) expectsCall(p uint32, patient bool) bool {
 	}
 
 	s := &pl.sources[p]
-	return s.usable() || (patient && clock.System().Now().Sub(s.leased[0]) < 2*gatherTime)
+	return s.usable() || (patient && time.Since(s.leased[0]) < 2*gatherTime)
 }
 
 // doubt is called when a request has stalled. Partitions tend to fail together, so

@@ -63,7 +63,7 @@ func (q *Queue) settleAll(ctx context.Context, discard bool, match func(DeadLett
 
 	n, err := m.settle(ctx, discard, match)
 	if n > 0 && !m.marksOnly {
-		ctx, cancel := clock.WithTimeout(ctx, m.env.Clock, patience)
+		ctx, cancel := clock.CancelAfter(ctx, patience)
 		defer cancel()
 		_, _ = q.CountLetters(ctx) // it ends the problem and tidies the ledgers, as the next periodic count would
 	}
@@ -273,7 +273,7 @@ func (d *redrive) send(ctx context.Context, p uint32, out *redriveTarget) error 
 
 // offer tries for up to CallTimeout to settle a run. It reports doubt if an attempt had an unknown outcome.
 func (d *redrive) offer(ctx context.Context, p uint32, run copystate.Range, letters []pendingLetter) (done, doubt bool, err error) {
-	ctx, cancel := clock.WithTimeout(ctx, d.env.Clock, d.env.CallTimeout)
+	ctx, cancel := clock.CancelAfter(ctx, d.env.CallTimeout)
 	defer cancel()
 
 	remote := d.remote(p)
@@ -317,5 +317,5 @@ func (s *Service) batchOf(to ext.Partition, letters []pendingLetter) []byte {
 
 // retry repeats an idempotent attempt until ctx ends.
 func (s *Service) retry(ctx context.Context, attempt func() error) error {
-	return calls.Retrier{Clock: s.env.Clock, Again: calls.Transient, Life: s.env.Life}.Do(ctx, attempt)
+	return calls.Retrier{Again: calls.Transient, Life: s.env.Life}.Do(ctx, attempt)
 }

@@ -203,12 +203,12 @@ func (w *worker) process(ctx context.Context, m Message) (failure error) {
 
 	var overdue atomic.Bool // the handler has reached its handlingLimit
 	// Most handlers return before the first extension, and need no goroutine.
-	defer env.Clock.AfterFunc(m.timing.extendEvery(), func() {
+	defer time.AfterFunc(m.timing.extendEvery(), func() {
 		w.service.host.Go(func() {
 			reason := w.keepAlive(running, m)
 			overdue.Store(m.timing.timeout == 0 && errors.Is(reason, context.DeadlineExceeded))
 			cancel(reason)
-			if overdue.Load() && clock.Sleep(running, env.Clock, timeoutGrace, nil) == nil {
+			if overdue.Load() && clock.Sleep(running, timeoutGrace, nil) == nil {
 				w.reportHung(running, m, reason)
 			}
 		})
@@ -216,7 +216,7 @@ func (w *worker) process(ctx context.Context, m Message) (failure error) {
 
 	// The lease is extended during this wait, and the handler's Timeout begins after it.
 	if w.prefetch != nil {
-		arrived := clock.System().Now()
+		arrived := time.Now()
 		if !w.prefetch.acquire(ctx) {
 			return errHandlersBusy
 		}
@@ -253,9 +253,8 @@ func (w *worker) callWithTimeout(ctx context.Context, m Message) error {
 		return fmt.Errorf("%d earlier calls of the handler for this record have not returned", maxCalls)
 	}
 
-	c := w.service.env.Clock
 	timeout := duration(m.timing.timeout)
-	ctx, cancel := clock.WithTimeout(ctx, c, timeout)
+	ctx, cancel := clock.CancelAfter(ctx, timeout)
 	defer cancel()
 
 	result := make(chan error)
@@ -272,7 +271,7 @@ func (w *worker) callWithTimeout(ctx context.Context, m Message) error {
 		err = w.service.handler.Do(func() error { return w.handle(ctx, m) })
 	}()
 
-	timer := c.NewTimer(timeout + timeoutGrace)
+	timer := time.NewTimer(timeout + timeoutGrace)
 	defer timer.Stop()
 	select {
 	case err := <-result:
@@ -280,7 +279,7 @@ func (w *worker) callWithTimeout(ctx context.Context, m Message) error {
 			err = fmt.Errorf(timedOut+": %w; the queue's Timeout is %v", err, timeout)
 		}
 		return err
-	case <-timer.C():
+	case <-timer.C:
 	}
 
 	defer close(left)
@@ -326,11 +325,10 @@ func (t timing) handlingLimit() time.Duration { return max(maxHandling, duration
 // keepAlive extends m's lease, starting when the first extension is due, and
 // returns the reason it stopped.
 func (q *Queue) keepAlive(ctx context.Context, m Message) error {
-	c := q.service.env.Clock
 	visibility := duration(m.timing.visibility)
 	if m.timing.timeout == 0 {
 		var cancel context.CancelFunc
-		ctx, cancel = clock.WithTimeout(ctx, c, m.timing.handlingLimit()-m.timing.extendEvery())
+		ctx, cancel = clock.CancelAfter(ctx, m.timing.handlingLimit()-m.timing.extendEvery())
 		defer cancel()
 	}
 
@@ -338,7 +336,7 @@ func (q *Queue) keepAlive(ctx context.Context, m Message) error {
 		if err := q.Extend(ctx, visibility, m); refused(err) {
 			return err
 		}
-		if err := clock.Sleep(ctx, c, m.timing.extendEvery(), nil); err != nil {
+		if err := clock.Sleep(ctx, m.timing.extendEvery(), nil); err != nil {
 			return err
 		}
 	}
@@ -427,7 +425,7 @@ func (w *worker) finish(ctx context.Context, m Message, failure error) (next []M
 	const unsettled = "could not settle a queue message; it may be delivered again"
 	// A finished job is settled even during a shutdown, or it would run again.
 	ctx = context.WithoutCancel(ctx)
-	first, cancel := clock.WithTimeout(ctx, env.Clock, patience)
+	first, cancel := clock.CancelAfter(ctx, patience)
 	defer cancel()
 	_, next, err := w.settleIn(first, m.Partition, op, ack)
 
@@ -437,7 +435,7 @@ func (w *worker) finish(ctx context.Context, m Message, failure error) (next []M
 		w.service.stop.AddHolders(1)
 		w.settling.Go(func() {
 			defer w.service.stop.AddHolders(-1)
-			ctx, cancel := clock.WithTimeout(ctx, env.Clock, env.CallTimeout)
+			ctx, cancel := clock.CancelAfter(ctx, env.CallTimeout)
 			defer cancel()
 			if _, _, err := w.settleIn(ctx, m.Partition, op, call{}); err != nil {
 				w.warn(unsettled, m, err)

@@ -56,7 +56,7 @@ func (s *server) spreadCatalog(ctx context.Context) {
 		}
 
 		if slices.ContainsFunc(stored, behind) {
-			pause.Wait(ctx, s.env.Clock, nil)
+			pause.Wait(ctx, nil)
 			continue
 		}
 
@@ -81,7 +81,7 @@ func (s *server) sendCatalog(ctx context.Context, p uint32) bool {
 	})
 	request := newRequest(s.commandFormat(), ext.Partition{Incarnation: s.leader.Partition().Incarnation, Index: p}, 0, op)
 	request.Once = true
-	ctx, cancel := clock.WithTimeout(ctx, s.env.Clock, patience) // the other partitions wait for this round
+	ctx, cancel := clock.CancelAfter(ctx, patience) // the other partitions wait for this round
 	defer cancel()
 	_, err := s.host.Call(ctx, request)
 	return err == nil || errors.Is(err, topic.ErrLost)
@@ -113,7 +113,7 @@ func (s *server) awaitSpread(ctx context.Context) error {
 	s.view(func(st *queuestate.State) { revision = st.Revision })
 	partitions := s.knownPartitions(s.leader.Partition())
 
-	ctx, cancel := clock.WithTimeout(ctx, s.env.Clock, s.env.CallTimeout/2)
+	ctx, cancel := clock.CancelAfter(ctx, s.env.CallTimeout/2)
 	defer cancel()
 	for {
 		synced := s.synced.Wait()

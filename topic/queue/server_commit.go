@@ -8,7 +8,6 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -110,7 +109,7 @@ type committer struct {
 }
 
 func (c *committer) now() queuestate.Millis {
-	return c.base + queuestate.Millis(clock.System().Now().Sub(c.began).Milliseconds())
+	return c.base + queuestate.Millis(time.Since(c.began).Milliseconds())
 }
 
 // stamp returns the time of day for a command to note, or 0 if it is unknown.
@@ -136,7 +135,7 @@ func (c *committer) startClock() {
 			c.grace = c.base + leaseGrace
 		}
 	}
-	c.began = clock.System().Now()
+	c.began = time.Now()
 }
 
 func (c *committer) run(ctx context.Context) {
@@ -149,14 +148,14 @@ func (c *committer) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		due := c.observe()
 		now := c.now()
-		timer := c.env.Clock.NewTimer(max(duration(min(max(due, now)-now, millis(pollTime))), pause))
+		timer := time.NewTimer(max(duration(min(max(due, now)-now, millis(pollTime))), pause))
 
 		var batch []*request
 		select {
 		case r := <-c.requests:
 			c.format = c.commandFormat()
 			batch = c.gather(r)
-		case <-timer.C():
+		case <-timer.C:
 			c.format = c.commandFormat()
 		case <-ctx.Done():
 		}

@@ -74,7 +74,7 @@ func (s *server) relayFailures(ctx context.Context) {
 		},
 	}
 
-	clock.Loop(ctx, s.env.Clock, nil, func() clock.Wake {
+	clock.Loop(ctx, nil, func() clock.Wake {
 		failed := s.failed.Wait()
 		s.view(func(st *queuestate.State) {
 			for _, q := range st.Queues {

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/settingrecord"
 	"github.com/stelelog/stele/internal/since"
@@ -81,7 +80,7 @@ func (c *letterCount) formerFor() time.Duration {
 	if c.leftAt.IsZero() {
 		return 0
 	}
-	return clock.System().Now().Sub(c.leftAt)
+	return time.Since(c.leftAt)
 }
 
 // lettersLeft is the detail of problem.DeadLettersLeft.

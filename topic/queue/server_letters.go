@@ -222,7 +222,7 @@ func (c *letterCount) publish(n uint64, subject problem.Subject, deadLetter, cur
 		c.leftAt = time.Time{}
 		c.left.End()
 	} else if c.leftAt.IsZero() {
-		c.leftAt = clock.System().Now()
+		c.leftAt = time.Now()
 	}
 
 	switch {
@@ -296,11 +296,11 @@ func (s *server) watchLetters(ctx context.Context) {
 	defer s.counts.keep(nil, true)
 	// The problem ended with the last leader. This count is not stale, for replicas lag after a restart.
 	for pause := countRetry; s.countAll(ctx, false) != nil && pause < secondCount; pause *= 2 {
-		if clock.Sleep(ctx, s.env.Clock, pause, nil) != nil {
+		if clock.Sleep(ctx, pause, nil) != nil {
 			return
 		}
 	}
-	for pause := secondCount; clock.Sleep(ctx, s.env.Clock, pause, s.recount) == nil; pause = countEvery {
+	for pause := secondCount; clock.Sleep(ctx, pause, s.recount) == nil; pause = countEvery {
 		_ = s.countAll(ctx, true) // what is unavailable is a problem of its own
 	}
 }
@@ -332,7 +332,7 @@ func (s *server) countAll(ctx context.Context, stale bool) error {
 	s.counts.keep(keys, false)
 	failures := make([]error, len(keys))
 	_ = eachPartition(len(keys), func(i uint32) error {
-		ctx, cancel := clock.WithTimeout(ctx, s.env.Clock, countEvery)
+		ctx, cancel := clock.CancelAfter(ctx, countEvery)
 		defer cancel()
 
 		n, err := s.countLetters(ctx, keys[i], stale)

@@ -144,7 +144,7 @@ func (s *server) delayForParking(op queuestate.Op) queuestate.Op {
 }
 
 func (p *parker) run(ctx context.Context) {
-	clock.Loop(ctx, p.env.Clock, nil, func() clock.Wake {
+	clock.Loop(ctx, nil, func() clock.Wake {
 		woken := p.postponed.Wait()
 		if p.stores.Load() == nil || p.commandFormat() < queuestate.V2 {
 			return clock.Wake{On: woken}
@@ -154,7 +154,7 @@ func (p *parker) run(ctx context.Context) {
 		untilTrim, trimErr := p.trimStore(ctx)
 		switch err = errors.Join(err, trimErr); {
 		case err != nil:
-			if now := clock.System().Now(); ctx.Err() == nil && now.Sub(p.warned) >= parkWarn {
+			if now := time.Now(); ctx.Err() == nil && now.Sub(p.warned) >= parkWarn {
 				p.warned = now
 				p.log().Warn("cannot move postponed tasks to or from their store; retrying", zap.Error(err))
 			}
@@ -164,7 +164,7 @@ func (p *parker) run(ctx context.Context) {
 			return clock.Wake{After: time.Nanosecond}
 		}
 
-		_ = clock.Sleep(ctx, p.env.Clock, parkIdle, nil) // the loop checks ctx
+		_ = clock.Sleep(ctx, parkIdle, nil) // the loop checks ctx
 		return clock.Wake{On: woken, After: untilTrim}
 	})
 }
@@ -347,7 +347,7 @@ func (p *parker) query(ctx context.Context, q postponed.Query) ([]queuestate.Tas
 // trimStore removes the tasks that were no longer needed postponed.TrimDelay ago. It returns
 // when to call it again, or 0 if the partition has never parked a record.
 func (p *parker) trimStore(ctx context.Context) (_ time.Duration, err error) {
-	if wait := p.trimAt.Sub(clock.System().Now()); wait > 0 {
+	if wait := time.Until(p.trimAt); wait > 0 {
 		return wait, nil
 	}
 
@@ -367,7 +367,7 @@ func (p *parker) trimStore(ctx context.Context) (_ time.Duration, err error) {
 	if p.trim == nil {
 		return 0, nil
 	}
-	p.trimAt = clock.System().Now().Add(postponed.TrimDelay)
+	p.trimAt = time.Now().Add(postponed.TrimDelay)
 	return postponed.TrimDelay, err
 }
 
@@ -375,7 +375,7 @@ func (p *parker) propose(ctx context.Context, command []byte) error {
 	if err := p.open(ctx); err != nil {
 		return err
 	}
-	ctx, cancel := clock.WithTimeout(ctx, p.env.Clock, p.env.CallTimeout)
+	ctx, cancel := clock.CancelAfter(ctx, p.env.CallTimeout)
 	defer cancel()
 	_, err := p.store.Propose(ctx, command)
 	return err

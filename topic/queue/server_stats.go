@@ -5,7 +5,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/labeled"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/raftlog"
@@ -70,7 +69,7 @@ type sampler struct {
 // take samples the queues, unless it has just done so. It reads a record only if a queue's oldest
 // has changed.
 func (p *sampler) take(s *server, start, end storage.Offset) {
-	now := clock.System().Now()
+	now := time.Now()
 	if now.Sub(p.taken) < sampleEvery {
 		return
 	}

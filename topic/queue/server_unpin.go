@@ -6,7 +6,6 @@ import (
 	"sort"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/clustertime"
@@ -94,7 +93,7 @@ func bestStart(unfinished []storage.Offset, end storage.Offset) (best storage.Of
 
 // findAged updates p.pins.aged, unless it has just done so. Usually it reads one batch.
 func (p *parker) findAged(age time.Duration) {
-	now := clock.System().Now()
+	now := time.Now()
 	if now.Sub(p.pins.searched) < ageCheck {
 		return
 	}

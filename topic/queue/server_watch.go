@@ -86,7 +86,7 @@ func (s *server) wakeWatchers(ctx context.Context) {
 
 // watch waits up to pollTime for records, and returns how many are available.
 func (s *server) watch(ctx context.Context, id queuestate.Token, local bool) ([]byte, error) {
-	ctx, cancel := clock.WithTimeout(ctx, s.env.Clock, pollTime)
+	ctx, cancel := clock.CancelAfter(ctx, pollTime)
 	defer cancel()
 
 	key := identity{ext.Partition{Incarnation: s.leader.Partition().Incarnation}, id}
@@ -95,7 +95,7 @@ func (s *server) watch(ctx context.Context, id queuestate.Token, local bool) ([]
 		mayYield := n > 0 && !local && yields < maxYields
 		if mayYield && n <= s.idleWorkers(key) {
 			yields++
-			_ = clock.Sleep(ctx, s.env.Clock, yieldTime, nil) // ctx is checked below
+			_ = clock.Sleep(ctx, yieldTime, nil) // ctx is checked below
 			continue
 		}
 		if n > 0 || err != nil || ctx.Err() != nil {

@@ -58,10 +58,10 @@ func (q *Queue) awaitResume(ctx context.Context, timeout <-chan time.Time) bool 
 // still be at work, so m stays hidden for as long as a lease lasts.
 func (w *worker) returnIfStuck(m Message, returned <-chan struct{}) {
 	env := &w.service.env
-	timer := env.Clock.NewTimer(recallGrace)
+	timer := time.NewTimer(recallGrace)
 	defer timer.Stop()
 	select {
-	case <-timer.C():
+	case <-timer.C:
 	case <-returned:
 		return
 	case <-env.Life.Done():
@@ -69,7 +69,7 @@ func (w *worker) returnIfStuck(m Message, returned <-chan struct{}) {
 	}
 
 	if w.service.newest() >= queuestate.V3 { // otherwise only the lease can hide it
-		ctx, cancel := clock.WithTimeout(env.Life, env.Clock, env.CallTimeout)
+		ctx, cancel := clock.CancelAfter(env.Life, env.CallTimeout)
 		defer cancel()
 		if err := w.settle(ctx, queuestate.Snooze, duration(m.timing.visibility), []Message{m}); err != nil {
 			w.warn("could not return a queue message; it loses an attempt", m, err)

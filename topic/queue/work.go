@@ -71,7 +71,7 @@ func (q *Queue) Work(ctx context.Context, cfg WorkConfig, handle func(context.Co
 			return // it could lease a message before it notices
 		}
 		all.Go(func() error {
-			return drain.Run(stop, q.service.env.Clock, grace, func(ctx context.Context, gate *drain.Gate) error {
+			return drain.Run(stop, grace, func(ctx context.Context, gate *drain.Gate) error {
 				err := q.run(ctx, func(ctx context.Context, m Message) error {
 					if cfg.SkipRedriven && deadletter.IsRedriven(&m.Record) {
 						return nil
@@ -88,7 +88,7 @@ func (q *Queue) Work(ctx context.Context, cfg WorkConfig, handle func(context.Co
 		})
 	}
 	if cfg.Prefetch > 0 {
-		prefetch = newPrefetcher(q.service.env.Clock, workers, cfg.Prefetch, start)
+		prefetch = newPrefetcher(workers, cfg.Prefetch, start)
 		defer q.awaitAbandoned() // closing the node now could cost many messages an attempt
 	}
 

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -68,7 +67,6 @@ func (r *Reader) awaitTargets(ctx context.Context) (targets []target, err error)
 
 	env := r.source.Env()
 	retrier := request.Retrier{
-		Clock: env.Clock,
 		Again: func(err error) bool {
 			return request.Transient(err) && !errors.Is(err, errLoopEnded) && r.lifetime.Err() == nil
 		},
@@ -128,9 +126,9 @@ func (r *Reader) awaitLoop(ctx context.Context, targets []target) error {
 func (r *Reader) pause(ctx context.Context, state *loopState, event <-chan struct{}) error {
 	var abandoned <-chan time.Time
 	if !state.ended.IsZero() {
-		timer := clock.System().NewTimer(resumeWait - clock.System().Now().Sub(state.ended))
+		timer := time.NewTimer(resumeWait - time.Since(state.ended))
 		defer timer.Stop()
-		abandoned = timer.C()
+		abandoned = timer.C
 	}
 
 	var err error

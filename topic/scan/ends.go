@@ -191,7 +191,7 @@ func (f *endFinder) targetsOf(ctx context.Context, probes []*probe) ([]target, e
 // endOf returns the end of p's partition, or 0 if it has no records after the reader's start.
 func (f *endFinder) endOf(ctx context.Context, p *probe) (storage.Offset, error) {
 	env := f.source.Env()
-	ctx, cancel := clock.WithTimeout(ctx, env.Clock, env.CallTimeout)
+	ctx, cancel := clock.CancelAfter(ctx, env.CallTimeout)
 	defer cancel()
 
 	// If a forced recovery has reused offsets, a saved position lies after records that are unread.

@@ -5,7 +5,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
@@ -38,7 +37,7 @@ func newLoopProgress() *loopProgress {
 
 func (l *loopProgress) begin() { l.set(&loopState{running: true}) }
 
-func (l *loopProgress) end() { l.set(&loopState{ended: clock.System().Now()}) }
+func (l *loopProgress) end() { l.set(&loopState{ended: time.Now()}) }
 
 func (l *loopProgress) set(s *loopState) {
 	s.replaced = make(chan struct{})

@@ -186,7 +186,7 @@ func (r *Reader) locate(ctx context.Context, t *metastore.Topic, saved []*fetch.
 
 // startAll starts all streams. With StopAtEnd it waits until they know their ends.
 func (r *Reader) startAll(ctx context.Context, topics []metastore.Topic) {
-	ctx, cancel := clock.WithTimeout(ctx, r.source.Env().Clock, endWait)
+	ctx, cancel := clock.CancelAfter(ctx, endWait)
 	defer cancel()
 
 	var unknown atomic.Int64

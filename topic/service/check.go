@@ -53,7 +53,7 @@ func (s *Service) checkRights(ctx context.Context, workers []worker) error {
 		return nil // a member has every right
 	}
 
-	ctx, cancel := clock.WithTimeout(ctx, clock.System(), probeTime)
+	ctx, cancel := clock.CancelAfter(ctx, probeTime)
 	defer cancel()
 	all, ctx := errgroup.WithContext(ctx)
 	for _, w := range workers {

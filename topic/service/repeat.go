@@ -115,7 +115,7 @@ func (r *repeater) check() error {
 		return &stele.InvalidError{Field: "RepeatConfig.Timeout", Value: timeout.String(), Allowed: "1ms to 7 days"}
 	}
 
-	_, err := schedulestate.FirstOccurrence("rule of "+r.job.String(), r.rule, clock.System().Now())
+	_, err := schedulestate.FirstOccurrence("rule of "+r.job.String(), r.rule, time.Now())
 	return err
 }
 
@@ -202,7 +202,7 @@ func (s *Service) untilDeleted(ctx context.Context, scheduler *schedule.Schedule
 		return err
 	}
 	for {
-		if err := clock.Sleep(ctx, clock.System(), time.Minute, nil); err != nil {
+		if err := clock.Sleep(ctx, time.Minute, nil); err != nil {
 			return nil
 		}
 		switch t, err := s.Node.DescribeTopic(ctx, declared.Name); {
@@ -274,7 +274,7 @@ func (r *repeater) probeTopic(ctx context.Context) error {
 		return err
 	}
 	defer reader.Close()
-	ctx, cancel := clock.WithTimeout(ctx, clock.System(), probeRead)
+	ctx, cancel := clock.CancelAfter(ctx, probeRead)
 	defer cancel()
 	next, stop := iter.Pull2(reader.Records(ctx))
 	defer stop()

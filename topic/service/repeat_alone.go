@@ -31,7 +31,7 @@ func (r *repeater) workAlone(ctx context.Context, q *stele.Queue) error {
 		}
 		err = r.workWhile(ctx, held, q)
 
-		closing, cancel := clock.WithTimeout(context.WithoutCancel(ctx), clock.System(), closeTime)
+		closing, cancel := clock.CancelAfter(context.WithoutCancel(ctx), closeTime)
 		_ = held.Release(closing) // otherwise it expires
 		cancel()
 		if err != nil {

@@ -20,7 +20,7 @@ func (r *repeater) watchRule(ctx context.Context, scheduler *schedule.Scheduler)
 	replaced := r.service.Node.Internals().Problems.Track(problem.DeclarationReplaced)
 	defer replaced.End()
 
-	for clock.Sleep(ctx, clock.System(), time.Minute, nil) == nil {
+	for clock.Sleep(ctx, time.Minute, nil) == nil {
 		item, found, err := schedule.Internals().Peek(scheduler, ctx, r.job.Name)
 		switch {
 		case permit.IsDenial(err): // the job itself needs no such right

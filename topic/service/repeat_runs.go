@@ -28,12 +28,11 @@ const (
 // runAndKeep calls the handler, and stores the result as the last run.
 func (r *repeater) runAndKeep(ctx context.Context, due time.Time) error {
 	s := r.service
-	c := clock.System()
 	site := hostcall.NewSite(s.log, r.subject().Worker)
-	started := c.Now()
+	started := time.Now()
 	err := site.Do(func() error { return r.handle(ctx, due) })
 
-	run := recurring.Run{Due: due, Started: started.UTC(), Took: c.Now().Sub(started), Node: s.Node.Name()}
+	run := recurring.Run{Due: due, Started: started.UTC(), Took: time.Since(started), Node: s.Node.Name()}
 	failure := ""
 	counts := true
 	if err != nil {
@@ -48,7 +47,7 @@ func (r *repeater) runAndKeep(ctx context.Context, due time.Time) error {
 		defer close(kept)
 		r.keep(run, err != nil, failure)
 	}()
-	_ = clock.Sleep(context.WithoutCancel(ctx), c, keepWait, kept) // that context does not end
+	_ = clock.Sleep(context.WithoutCancel(ctx), keepWait, kept) // that context does not end
 	return err
 }
 
@@ -78,7 +77,7 @@ func snoozed(err error) bool {
 
 // keep stores a run. Its failure must not repeat a job that has succeeded.
 func (r *repeater) keep(run recurring.Run, failed bool, failure string) {
-	ctx, cancel := clock.WithTimeout(context.Background(), clock.System(), keepTime)
+	ctx, cancel := clock.CancelAfter(context.Background(), keepTime)
 	defer cancel()
 
 	runs, err := r.openRuns(ctx)
@@ -120,7 +119,7 @@ func (r *repeater) watchRuns(ctx context.Context) error {
 	failing := r.service.Node.Internals().Problems.Track(problem.RecurringJobFailing)
 	defer failing.End()
 
-	for wait := time.Duration(0); clock.Sleep(ctx, clock.System(), wait, nil) == nil; wait = watchEvery {
+	for wait := time.Duration(0); clock.Sleep(ctx, wait, nil) == nil; wait = watchEvery {
 		last, err := r.lastRun(ctx)
 		if _, denied := errors.AsType[*stele.DeniedError](err); denied {
 			return err

@@ -172,10 +172,10 @@ func (p *process) stop(signals <-chan os.Signal, web *http.Server, starting *syn
 	p.SetUnready(&daemon.Unready{Code: "stopping", Reason: "the application is stopping"})
 
 	drained := make(chan error, 1)
-	ctx, cancel := clock.WithTimeout(context.Background(), clock.System(), p.drainTime())
+	ctx, cancel := clock.CancelAfter(context.Background(), p.drainTime())
 	defer cancel()
 	go func() {
-		requests, enough := clock.WithTimeout(ctx, clock.System(), p.drain)
+		requests, enough := clock.CancelAfter(ctx, p.drain)
 		defer enough()
 		if err := web.Shutdown(requests); err != nil {
 			p.Log.Warn("some requests of the application were not completed", zap.Error(err))
@@ -185,7 +185,7 @@ func (p *process) stop(signals <-chan os.Signal, web *http.Server, starting *syn
 		starting.Wait()
 		var err error
 		if s := p.service.Load(); s != nil {
-			workers, enough := clock.WithTimeout(ctx, clock.System(), p.drain+2*closeTime)
+			workers, enough := clock.CancelAfter(ctx, p.drain+2*closeTime)
 			defer enough()
 			err = s.Stop(workers)
 		}

@@ -276,7 +276,7 @@ func (s *Service) ended(name string) {
 	if s.running[name] == 0 {
 		delete(s.running, name)
 		if s.lifetime.Err() == nil {
-			clock.System().AfterFunc(labeled.Linger, func() { s.endSeries(name) })
+			time.AfterFunc(labeled.Linger, func() { s.endSeries(name) })
 		}
 	}
 }
@@ -298,21 +298,20 @@ func (s *Service) supervise(w worker) {
 	defer failing.End()
 
 	var longest time.Duration // of the runs since the last useful one
-	c := clock.System()
 	site := hostcall.NewSite(s.log, name)
 	failures := s.failures.WithLabelValues(workerLabel(name))
 
-	for pause := time.Duration(0); clock.Sleep(s.lifetime, c, pause, nil) == nil; {
-		began := c.Now()
+	for pause := time.Duration(0); clock.Sleep(s.lifetime, pause, nil) == nil; {
+		began := time.Now()
 		failing.Retry()
-		recovered := c.AfterFunc(longest+steadyTime, failing.End)
+		recovered := time.AfterFunc(longest+steadyTime, failing.End)
 		err := site.DoApart(func() error { return w.run(s.lifetime) })
 		recovered.Stop()
 		if err == nil || s.lifetime.Err() != nil {
 			return
 		}
 
-		ran := c.Now().Sub(began)
+		ran := time.Since(began)
 		if ran > longestPause {
 			pause = 0
 		}
@@ -382,14 +381,14 @@ func (s *Service) Consume(cfg stele.ConsumerConfig, handle func(context.Context,
 		if err != nil {
 			return err
 		}
-		err = drain.Run(ctx, clock.System(), s.drain, func(ctx context.Context, gate *drain.Gate) error {
+		err = drain.Run(ctx, s.drain, func(ctx context.Context, gate *drain.Gate) error {
 			return consumer.Run(ctx, func(ctx context.Context, r stele.ConsumerRecord) error {
 				return gate.Call(ctx, func() error { return handle(ctx, r) })
 			})
 		})
 
 		// The consumer must still commit and leave its group after ctx has ended.
-		closing, cancel := clock.WithTimeout(context.WithoutCancel(ctx), clock.System(), closeTime)
+		closing, cancel := clock.CancelAfter(context.WithoutCancel(ctx), closeTime)
 		defer cancel()
 		return errors.Join(err, consumer.Close(closing))
 	}

@@ -17,7 +17,6 @@ import (
 	"time"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/clock"
 )
 
 // maxAge is how long requests share one snapshot.
@@ -99,12 +98,12 @@ func (h *handler) snapshot(ctx context.Context) (*snapshot, error) {
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	if now := clock.System().Now(); !now.Before(h.expires) {
+	if now := time.Now(); !now.Before(h.expires) {
 		s := summarize(h.node.Internals().Survey(context.WithoutCancel(ctx))) // other requests will use it
 		s.Time = now.UTC()
 		s.Chart = h.meter.observe(now, s.Partitions)
 		h.last = s
-		h.expires = clock.System().Now().Add(maxAge)
+		h.expires = time.Now().Add(maxAge)
 	}
 	return h.last, nil
 }

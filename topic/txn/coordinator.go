@@ -132,7 +132,7 @@ func (c *coordinator) reserve(ctx context.Context, items []copystate.Item, wait 
 		return short
 	}
 
-	ctx, cancel := clock.WithTimeout(ctx, c.env.Clock, c.holdTime())
+	ctx, cancel := clock.CancelAfter(ctx, c.holdTime())
 	defer cancel()
 	if short.share {
 		available = c.probe(ctx, items)
@@ -143,7 +143,7 @@ func (c *coordinator) reserve(ctx context.Context, items []copystate.Item, wait 
 
 // probe reports for each item whether its partition has a leader that responds.
 func (c *coordinator) probe(ctx context.Context, items []copystate.Item) []bool {
-	ctx, cancel := clock.WithTimeout(ctx, c.env.Clock, c.holdTime()/2)
+	ctx, cancel := clock.CancelAfter(ctx, c.holdTime()/2)
 	defer cancel()
 	available := make([]bool, len(items))
 	_ = fetch.Each(ctx, len(items), func(ctx context.Context, i int) error { // fails only with ctx
@@ -173,11 +173,11 @@ func (c *coordinator) await(ctx context.Context, condition func(*txnstate.State)
 		return true
 	}
 
-	ctx, cancel := clock.WithTimeout(ctx, c.env.Clock, c.holdTime())
+	ctx, cancel := clock.CancelAfter(ctx, c.holdTime())
 	defer cancel()
 	c.waiters.Add()
 	defer c.waiters.Done()
-	clock.Loop(ctx, c.env.Clock, nil, func() clock.Wake {
+	clock.Loop(ctx, nil, func() clock.Wake {
 		changed := c.leader.Changed()
 		c.view(check)
 		if ok {
@@ -190,7 +190,7 @@ func (c *coordinator) await(ctx context.Context, condition func(*txnstate.State)
 
 // Run delivers committed transactions.
 func (c *coordinator) Run(ctx context.Context) {
-	c.host.Go(func() { clock.Loop(ctx, c.env.Clock, nil, func() clock.Wake { return c.logProgress(ctx) }) })
+	c.host.Go(func() { clock.Loop(ctx, nil, func() clock.Wake { return c.logProgress(ctx) }) })
 
 	d := outbox.Dispatcher{
 		Life:     ctx,
@@ -204,7 +204,7 @@ func (c *coordinator) Run(ctx context.Context) {
 
 	var seen copystate.Mark
 	var backlog int64
-	clock.Loop(ctx, c.env.Clock, nil, func() clock.Wake {
+	clock.Loop(ctx, nil, func() clock.Wake {
 		changed := c.leader.Changed()
 		since := seen
 		var targets []ext.Partition
@@ -260,7 +260,7 @@ func (c *coordinator) Settle(to ext.Partition, through copystate.Mark, discarded
 
 // logProgress removes settled output from the replicated state.
 func (c *coordinator) logProgress(ctx context.Context) clock.Wake {
-	c.waiters.Linger(ctx, c.env.Clock, settleDelay)
+	c.waiters.Linger(ctx, settleDelay)
 
 	c.mu.Lock()
 	next := clock.Wake{On: c.progressed.Wait()}

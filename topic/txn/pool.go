@@ -140,11 +140,11 @@ func (p *pool) Transact(ctx context.Context, f func(context.Context, *Tx) error)
 		}
 	}()
 
-	admitted := clock.System().Now()
+	admitted := time.Now()
 	err = p.run(ctx, tx, func(ctx context.Context, tx *Tx) error {
-		called := clock.System().Now()
+		called := time.Now()
 		err := f(ctx, tx)
-		inF = clock.System().Now().Sub(called)
+		inF = time.Since(called)
 
 		// Under overload, time also runs out in f, but most of it has gone into the wait for a slot.
 		stuck = ctx.Err() != nil && inF > called.Sub(admitted)
@@ -294,7 +294,7 @@ func (p *pool) collect() {
 
 		answered := make(chan struct{})
 		p.spawn(func() { p.commitFirst(b, answered) })
-		_ = clock.Sleep(p.base.lifetime, p.base.service.env.Clock, p.shareWait.limit(), answered)
+		_ = clock.Sleep(p.base.lifetime, p.shareWait.limit(), answered)
 	}
 }
 
@@ -356,7 +356,7 @@ func (p *pool) retryIfFull(b *commitBatch, r result) result {
 		return r
 	}
 
-	ctx, cancel := clock.WithTimeout(b.ctx, p.base.service.env.Clock, maxHold)
+	ctx, cancel := clock.CancelAfter(b.ctx, maxHold)
 	defer cancel()
 	if p.waits.acquire(ctx) != nil {
 		return r

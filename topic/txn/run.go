@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic/group"
 	"github.com/stelelog/stele/topic/internal/admit"
@@ -142,10 +141,10 @@ func (t *Transactor) salvage(ctx context.Context, tx *Tx, failure error) error {
 }
 
 func (t *Transactor) commitWhenRoom(ctx context.Context, tx *Tx) error {
-	return request.Retrier{Clock: t.service.env.Clock, Again: request.On(ErrBacklogFull)}.Do(ctx, func() error { return tx.Commit(ctx) })
+	return request.Retrier{Again: request.On(ErrBacklogFull)}.Do(ctx, func() error { return tx.Commit(ctx) })
 }
 
-func now() time.Time { return clock.System().Now() }
+func now() time.Time { return time.Now() }
 
 // Transform joins a consumer group, calls [Transactor.Run], and leaves the group.
 func (s *Service) Transform(ctx context.Context, cfg group.Config, f Func) error {

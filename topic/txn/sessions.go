@@ -58,7 +58,7 @@ func (s *sessions) take(ctx context.Context) (*Transactor, error) {
 		}
 
 		t = &Transactor{service: s.service, home: at}
-		attempt, cancel := clock.WithTimeout(ctx, env.Clock, patience)
+		attempt, cancel := clock.CancelAfter(ctx, patience)
 		err := t.open(attempt, txnstate.Request{Op: txnstate.OpOpen, Nonce: env.Rand()})
 		late := attempt.Err() != nil && ctx.Err() == nil
 		cancel()

@@ -163,7 +163,7 @@ func (t *Transactor) call(ctx context.Context, request []byte) (txnstate.Respons
 // insist repeats a request until it has a final response, is refused, or ctx or the
 // node ends.
 func (t *Transactor) insist(ctx context.Context, body []byte) (r txnstate.Response, _ error) {
-	retrier := request.Retrier{Clock: t.service.env.Clock, Again: request.NotRefused, Life: t.service.env.Life}
+	retrier := request.Retrier{Again: request.NotRefused, Life: t.service.env.Life}
 	for {
 		err := retrier.Do(ctx, func() (err error) { r, err = t.call(ctx, body); return err })
 		if err != nil || r.Status != txnstate.Again {
@@ -193,7 +193,7 @@ func (t *Transactor) awaitReplicas(ctx context.Context, targets []ext.Partition)
 			return nil
 		}
 
-		_ = clock.Sleep(ctx, env.Clock, backoff.MaxRequest, t.lifetime.Done())
+		_ = clock.Sleep(ctx, backoff.MaxRequest, t.lifetime.Done())
 		if err := t.interrupted(ctx); err != nil {
 			return fmt.Errorf("the coordinator has %d of %d replicas: %w", have, home.Config.Replicas, err)
 		}

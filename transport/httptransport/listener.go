@@ -9,7 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/netaddr"
 )
 
@@ -123,7 +122,7 @@ func confirmUpgrade(conn net.Conn, r *http.Request) error {
 	response.WriteString("\r\n")
 
 	// The host's connections need not support deadlines.
-	_ = conn.SetWriteDeadline(clock.System().Now().Add(writeTimeout))
+	_ = conn.SetWriteDeadline(time.Now().Add(writeTimeout))
 	_, err := conn.Write(response.Bytes())
 	_ = conn.SetDeadline(time.Time{})
 	return err

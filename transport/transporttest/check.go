@@ -54,11 +54,11 @@ func (s Suite) verify(t *testing.T, sub subtest, limit time.Duration) string {
 		s.In(t, body)
 	})
 
-	timer := clock.System().NewTimer(limit)
+	timer := time.NewTimer(limit)
 	defer timer.Stop()
 	select {
 	case <-done:
-	case <-timer.C():
+	case <-timer.C:
 		c.reportHang()
 	}
 
@@ -101,14 +101,14 @@ func (c *check) start(f func()) <-chan struct{} {
 // supervise runs f until it returns or hangs.
 func (c *check) supervise(f func()) {
 	done := c.start(f)
-	timer := clock.System().NewTimer(hangTimeout)
+	timer := time.NewTimer(hangTimeout)
 	defer timer.Stop()
 
 	for {
 		select {
 		case <-done:
 			return
-		case <-timer.C():
+		case <-timer.C:
 		}
 
 		c.mu.Lock()
@@ -179,7 +179,7 @@ func (c *check) await(release <-chan struct{}) {
 }
 
 // pause waits for d, or until the check ends.
-func (c *check) pause(d time.Duration) { _ = clock.Sleep(c.ctx, clock.System(), d, nil) }
+func (c *check) pause(d time.Duration) { _ = clock.Sleep(c.ctx, d, nil) }
 
 // put sends v, unless the check ends first.
 func put[T any](t *check, c chan<- T, v T) {
@@ -189,4 +189,4 @@ func put[T any](t *check, c chan<- T, v T) {
 	}
 }
 
-func now() time.Time { return clock.System().Now() }
+func now() time.Time { return time.Now() }

@@ -210,7 +210,7 @@ func oneWriterPerClass(b *broken) {
 		queues[class] <- func() {
 			b.Transport.Send(to, class, data)
 			if b.full(class) && !timedOut.Swap(true) {
-				_ = clock.Sleep(open, clock.System(), 10*time.Second, nil)
+				_ = clock.Sleep(open, 10*time.Second, nil)
 			}
 		}
 		runtime.Gosched() // lets the writer keep up while no peer is stalled

@@ -28,7 +28,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/transport"
 )
 
@@ -251,11 +250,11 @@ func next[T any](t *check, c <-chan T) T {
 // eventually polls try until it returns true.
 func eventually(t *check, what string, try func() bool) {
 	ctx := within(t)
-	ticker := clock.System().NewTicker(2 * time.Millisecond)
+	ticker := time.NewTicker(2 * time.Millisecond)
 	defer ticker.Stop()
 	for !try() {
 		select {
-		case <-ticker.C():
+		case <-ticker.C:
 		case <-ctx.Done():
 			require.FailNow(t, "timed out waiting until "+what)
 		}

@@ -3,108 +3,100 @@
 package scalebench
 
 import (
+	"runtime"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/invariant"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
-// countingClock counts the timers that are made, and the ticks that are sent.
-type countingClock struct {
-	clock.Clock
-	count *atomic.Int64
-}
+// wakeups returns how often raft's event loops and the rest of Stele have waited for a channel, such as a timer's.
+// It counts only while the block profile is on.
+func wakeups(t *testing.T) (raft, rest int64) {
+	records := make([]runtime.BlockProfileRecord, 1<<13)
+	n, complete := runtime.BlockProfile(records)
+	require.True(t, complete)
 
-func (c countingClock) NewTimer(d time.Duration) clock.Timer {
-	c.count.Add(1)
-	return c.Clock.NewTimer(d)
-}
+	for _, r := range records[:n] {
+		frames := runtime.CallersFrames(r.Stack())
+		wait, _ := frames.Next()
+		caller, _ := frames.Next()
 
-func (c countingClock) NewTicker(d time.Duration) clock.Ticker {
-	t := countingTicker{c.Clock.NewTicker(d), make(chan struct{})}
-	go func() {
-		for {
-			select {
-			case <-time.After(d):
-				c.count.Add(1)
-			case <-t.stopped:
-				return
-			}
+		switch name, own := strings.CutPrefix(caller.Function, "github.com/stelelog/stele"); {
+		case !own, strings.HasPrefix(name, "/transport."): // dependencies, and the simulated network
+		case strings.HasPrefix(wait.Function, "sync."): // waits for a lock depend on the scheduler
+		case strings.HasPrefix(name, "/raftlog.(*loop)."):
+			raft += r.Count
+		default:
+			rest += r.Count
 		}
-	}()
-	return t
-}
-
-type countingTicker struct {
-	clock.Ticker
-	stopped chan struct{}
-}
-
-func (t countingTicker) Stop() {
-	t.Ticker.Stop()
-	close(t.stopped)
+	}
+	return raft, rest
 }
 
 // runIdle calls f with a cluster that has a topic "t" and has come to rest.
-func runIdle(t *testing.T, nodes int, f func(c *testcluster.Cluster, timers *atomic.Int64)) {
+func runIdle(t *testing.T, nodes int, f func(c *testcluster.Cluster)) {
 	testcluster.Run(t, testcluster.Options{Nodes: nodes}, func(c *testcluster.Cluster) {
-		timers := new(atomic.Int64)
-		ctx := invariant.With(c.T.Context(), &invariant.Watch{Clock: countingClock{clock.System(), timers}})
 		for i := range nodes {
 			cfg := c.Config(i)
 			cfg.JournalBytes = 4 << 20
-			require.NoError(c.T, c.OpenContext(ctx, i, cfg))
+			require.NoError(c.T, c.OpenContext(invariant.With(c.T.Context(), new(invariant.Watch)), i, cfg))
 		}
 
 		c.WaitReady()
 		c.MustCreate(0, "t", 1)
 		c.Sleep(21 * time.Second)
-		f(c, timers)
+		f(c)
 	})
 }
 
 // The budgets are per node, and about a tenth above what is measured. With three nodes, the syncs
-// of a minute vary from 58 to 71.
+// of a minute vary from 58 to 71. The other wakeups have less room, so that one more loop that
+// wakes every second fails the test.
 func TestCostOfAnIdleMinute(t *testing.T) {
 	longtest.SkipSlow(t)
-	for _, budget := range []struct{ nodes, syncs, bytes, timers int64 }{
-		{1, 30, 70 << 10, 420},
-		{3, 78, 166 << 10, 1600},
+	runtime.SetBlockProfileRate(1)
+	defer runtime.SetBlockProfileRate(0)
+
+	for _, budget := range []struct{ nodes, syncs, bytes, raft, rest int64 }{
+		{1, 30, 70 << 10, 185, 780},
+		{3, 78, 166 << 10, 3750, 780},
 	} {
-		runIdle(t, int(budget.nodes), func(c *testcluster.Cluster, counter *atomic.Int64) {
-			var syncs, bytes, timers []int64
+		runIdle(t, int(budget.nodes), func(c *testcluster.Cluster) {
+			var syncs, bytes, raft, rest []int64
 			for range 3 {
 				before := c.Member(0).FS.Counts("/")
-				counter.Store(0)
+				raftBefore, restBefore := wakeups(c.T)
 				c.Sleep(time.Minute)
 
 				after := c.Member(0).FS.Counts("/")
+				raftAfter, restAfter := wakeups(c.T)
 				syncs = append(syncs, after.Syncs-before.Syncs)
 				bytes = append(bytes, after.BytesWritten-before.BytesWritten)
-				timers = append(timers, counter.Load()/budget.nodes)
+				raft = append(raft, (raftAfter-raftBefore)/budget.nodes)
+				rest = append(rest, (restAfter-restBefore)/budget.nodes)
 			}
 
 			// The cheapest minute leaves out occasional work.
-			c.T.Logf("one node of %d: %d syncs, %d bytes, %d timers", budget.nodes, syncs, bytes, timers)
+			c.T.Logf("one node of %d: %d syncs, %d bytes, %d wakeups of raft and %d others", budget.nodes, syncs, bytes, raft, rest)
 			require.LessOrEqual(c.T, slices.Min(syncs), budget.syncs)
 			require.LessOrEqual(c.T, slices.Min(bytes), budget.bytes)
-			require.LessOrEqual(c.T, slices.Min(timers), budget.timers)
+			require.LessOrEqual(c.T, slices.Min(raft), budget.raft)
+			require.LessOrEqual(c.T, slices.Min(rest), budget.rest)
 		})
 	}
 }
 
 func TestAnIdleNodeSeesAStalledWriteInTime(t *testing.T) {
-	runIdle(t, 1, func(c *testcluster.Cluster, _ *atomic.Int64) {
+	runIdle(t, 1, func(c *testcluster.Cluster) {
 		blocked := make(chan struct{}, 1)
 		healed := make(chan struct{})
 		defer close(healed)

@@ -46,15 +46,15 @@ func InitialState(ctx context.Context, meta *metastore.Store, state metastore.In
 			return err
 		}
 
-		if clock.Sleep(ctx, clock.System(), seedRetryDelay, changed) != nil || ctx.Err() != nil {
+		if clock.Sleep(ctx, seedRetryDelay, changed) != nil || ctx.Err() != nil {
 			return ctx.Err()
 		}
 	}
 }
 
 // Zone keeps the node's zone in the metadata equal to zone, until ctx ends.
-func Zone(ctx context.Context, c clock.Clock, meta *metastore.Store, self raftlog.NodeID, zone string, log *zap.Logger) {
-	clock.Loop(ctx, c, meta.CaughtUp(), func() clock.Wake {
+func Zone(ctx context.Context, meta *metastore.Store, self raftlog.NodeID, zone string, log *zap.Logger) {
+	clock.Loop(ctx, meta.CaughtUp(), func() clock.Wake {
 		_, changed := meta.Watch()
 		m, ok := meta.Member(self)
 		if ok && m.Zone != zone && meta.ClusterVersion() >= since.Resizing {

@@ -61,7 +61,7 @@ type Watch struct {
 
 // New returns a Watch, which reports nothing until Run.
 func New(cfg Config) *Watch {
-	w := &Watch{cfg: cfg, TLS: cfg.TLS, validities: staticValidities(cfg, clock.System().Now()), added: make(chan struct{}, 1)}
+	w := &Watch{cfg: cfg, TLS: cfg.TLS, validities: staticValidities(cfg, time.Now()), added: make(chan struct{}, 1)}
 	if cfg.TLS != nil && cfg.TLS.ClientCAFile != "" {
 		w.addExtra(func() ([]validity, error) { return clientAuthority(cfg.TLS.ClientCAFile), nil })
 	}
@@ -134,7 +134,7 @@ func (w *Watch) Run(ctx context.Context, list *problem.List) {
 		extraValidities, failure := w.reloadExtras()
 
 		w.mu.Lock()
-		now := clock.System().Now()
+		now := time.Now()
 		at := now
 		if w.TLS != nil && !w.loading && w.certs.err == nil {
 			at = w.certs.last // without connections Load is not called, and its next result may be a renewed one
@@ -148,7 +148,7 @@ func (w *Watch) Run(ctx context.Context, list *problem.List) {
 		report(expiring, cmp.Or(ending, alsoEnding))
 		report(invalid, failure)
 
-		if clock.Sleep(ctx, clock.System(), interval, w.added) != nil {
+		if clock.Sleep(ctx, interval, w.added) != nil {
 			return
 		}
 	}
@@ -166,7 +166,7 @@ func (w *Watch) noteCerts(err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.loading = false
-	w.certs.note(err, clock.System().Now())
+	w.certs.note(err, time.Now())
 }
 
 func (w *Watch) load() (tls.Certificate, *x509.CertPool, error) {
@@ -199,7 +199,7 @@ func (w *Watch) loadSecrets() (transport.Secrets, error) {
 
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.secrets.note(failure, clock.System().Now())
+	w.secrets.note(failure, time.Now())
 	return secrets, err
 }
 
@@ -236,7 +236,7 @@ func (w *Watch) adopt(b *bundle, cert tls.Certificate) error {
 	}
 
 	old := w.current
-	now := clock.System().Now()
+	now := time.Now()
 	same := old != nil && slices.EqualFunc(old.chain, b.chain, (*x509.Certificate).Equal) && old.roots.Equal(b.roots)
 	if same && now.After(b.chain[0].NotAfter) {
 		return nil // reported as an expired certificate, not as a failed reload

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/textfile"
 )
 
@@ -52,7 +51,7 @@ func (w *Watch) reloadExtras() (validities []validity, failure error) {
 		own, err := extra.reload()
 		w.mu.Lock()
 		extra.validities = own
-		extra.failures.note(err, clock.System().Now())
+		extra.failures.note(err, time.Now())
 		validities = append(validities, own...)
 		failure = errors.Join(failure, extra.failures.failure())
 		w.mu.Unlock()

@@ -38,7 +38,7 @@ func (p OpenPort) Warn(log *zap.Logger) {
 // Report lists a lasting problem if the advertised address is public. It returns once it knows, or when ctx ends.
 func (p OpenPort) Report(ctx context.Context, list *problem.List) {
 	ips, err := p.advertised(ctx)
-	for err != nil && clock.Sleep(ctx, clock.System(), lookupRetry, nil) == nil {
+	for err != nil && clock.Sleep(ctx, lookupRetry, nil) == nil {
 		ips, err = p.advertised(ctx)
 	}
 

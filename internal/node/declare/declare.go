@@ -204,7 +204,7 @@ func follow[C any](ctx context.Context, d *Declarer, t target[C]) error {
 	var left []string // the fields that wait for an operator
 	// attempt reports whether another attempt is needed.
 	attempt := func(ctx context.Context, log *zap.Logger) (again bool, refusal error) {
-		ctx, cancel := clock.WithTimeout(ctx, env.Clock, attemptTime)
+		ctx, cancel := clock.CancelAfter(ctx, attemptTime)
 		defer cancel()
 		p, err := t.apply(ctx, env.Meta, log)
 		if errors.Is(err, metastore.ErrStale) {
@@ -238,12 +238,12 @@ func follow[C any](ctx context.Context, d *Declarer, t target[C]) error {
 	host.Go(func() {
 		defer d.pending.CompareAndDelete(key, &stop)
 		defer stop()
-		for n := 0; again && clock.Sleep(lifetime, env.Clock, backoff.Nth(n, time.Second, 5*time.Second), nil) == nil; n++ {
+		for n := 0; again && clock.Sleep(lifetime, backoff.Nth(n, time.Second, 5*time.Second), nil) == nil; n++ {
 			if env.Meta.Require(since.Declarations) == nil {
 				again, _ = attempt(lifetime, log)
 			}
 		}
-		t.watch(lifetime, env.Clock, env.Meta, env.Problems, left)
+		t.watch(lifetime, env.Meta, env.Problems, left)
 	})
 	return nil
 }

@@ -32,7 +32,7 @@ func (g *letterGuard) hold(ctx context.Context, current, declared queue.Config) 
 		names = append(names, "MaxAttempts") // it would fall to its default
 	}
 
-	ctx, cancel := clock.WithTimeout(ctx, clock.System(), attemptTime/2) // the other settings need the rest
+	ctx, cancel := clock.CancelAfter(ctx, attemptTime/2) // the other settings need the rest
 	defer cancel()
 
 	switch found, err := queue.Internals().HasLetters(g.queue, ctx, current.DeadLetter); {

@@ -24,7 +24,7 @@ const (
 
 // watch lists the declared settings that are not in force, until the target is deleted or lifetime ends. left names
 // those that could not be applied. It changes nothing, for two builds would take turns for as long as both run.
-func (t *target[C]) watch(lifetime context.Context, c clock.Clock, meta *metastore.Store, list *problem.List, left []string) {
+func (t *target[C]) watch(lifetime context.Context, meta *metastore.Store, list *problem.List, left []string) {
 	unapplied := list.Track(problem.SettingsUnapplied)
 	defer unapplied.End()
 	replaced := list.Track(problem.DeclarationReplaced)
@@ -37,7 +37,7 @@ func (t *target[C]) watch(lifetime context.Context, c clock.Clock, meta *metasto
 
 	differs := len(left) > 0
 	rounds := 0
-	for pause := time.Duration(0); clock.Sleep(lifetime, c, pause, nil) == nil; pause = recheckInterval {
+	for pause := time.Duration(0); clock.Sleep(lifetime, pause, nil) == nil; pause = recheckInterval {
 		switch found, err := meta.TopicByIncarnation(t.incarnation); {
 		case errors.Is(err, metastore.ErrTopicNotFound), err == nil && found.State == metastore.TopicDeleted:
 			return
@@ -55,7 +55,7 @@ func (t *target[C]) watch(lifetime context.Context, c clock.Clock, meta *metasto
 			continue
 		}
 
-		ctx, cancel := clock.WithTimeout(lifetime, c, attemptTime)
+		ctx, cancel := clock.CancelAfter(lifetime, attemptTime)
 		current, err := read(ctx)
 		cancel()
 		if errors.Is(err, metastore.ErrTopicNotFound) || errors.Is(err, topic.ErrTopicDeleted) { // the next round sees whether that is for good

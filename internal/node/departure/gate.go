@@ -4,7 +4,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -47,7 +46,7 @@ func (d *Gate) Backlog(members memberSource, topics drainer, self raftlog.NodeID
 	if !d.updateLocked(members, topics, self) {
 		return false, 0
 	}
-	if d.closesAt.IsZero() || clock.System().Now().Before(d.closesAt) {
+	if d.closesAt.IsZero() || time.Now().Before(d.closesAt) {
 		return true, StillAccepting
 	}
 	return true, topics.Drain()
@@ -74,7 +73,7 @@ func (d *Gate) updateLocked(members memberSource, topics drainer, self raftlog.N
 	}
 
 	if replicas, _, err := members.Load(self); err == nil && replicas == 0 && d.closesAt.IsZero() {
-		d.closesAt = clock.System().Now().Add(d.Notice)
+		d.closesAt = time.Now().Add(d.Notice)
 	}
 	return true
 }
@@ -83,14 +82,14 @@ func (d *Gate) updateLocked(members memberSource, topics drainer, self raftlog.N
 func (d *Gate) NoteProbe() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.probed = clock.System().Now()
+	d.probed = time.Now()
 }
 
 // SkipNeedlessNotice drops the notice, unless a recent probe shows that a load balancer sends requests here.
 func (d *Gate) SkipNeedlessNotice() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if clock.System().Now().Sub(d.probed) >= d.Notice {
+	if time.Since(d.probed) >= d.Notice {
 		d.Notice = 0
 	}
 }

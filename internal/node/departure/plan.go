@@ -8,7 +8,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/internal/standing"
 	"github.com/stelelog/stele/internal/status"
@@ -55,7 +54,7 @@ func (p *Planner) Plan(meta *metastore.Store, node raftlog.NodeID, fresh bool) P
 	d.Lock()
 	defer d.Unlock()
 
-	now := clock.System().Now()
+	now := time.Now()
 	if last, ok := d.plans[node]; ok {
 		current := last.changes == changes
 		recentEnough := !fresh && now.Sub(last.made) < planShare*last.took
@@ -75,7 +74,7 @@ func (p *Planner) Plan(meta *metastore.Store, node raftlog.NodeID, fresh bool) P
 		changes: changes,
 	}
 	plan.noMajority, plan.undeleted = withoutMajority(members, topics, node)
-	plan.made = clock.System().Now()
+	plan.made = time.Now()
 	plan.took = plan.made.Sub(now)
 	d.plans[node] = plan
 	return plan

@@ -25,14 +25,14 @@ func NoRoom(space string) membership.Block {
 func (p *Planner) WatchRoom(ctx context.Context, meta *metastore.Store, source func() status.Source) {
 	draining := func(m metastore.Member) bool { return m.Liveness.Draining() }
 
-	for clock.Sleep(ctx, clock.System(), roomEvery, nil) == nil {
+	for clock.Sleep(ctx, roomEvery, nil) == nil {
 		leader, _ := meta.Leader()
 		if leader == 0 || !slices.ContainsFunc(meta.Members(), draining) {
 			p.outlook.Store(nil)
 			continue
 		}
 
-		call, cancel := clock.WithTimeout(ctx, clock.System(), roomEvery)
+		call, cancel := clock.CancelAfter(ctx, roomEvery)
 		if report, err := source().Ask(call, leader); err == nil { // otherwise the last response holds
 			p.outlook.Store(report.Outlook)
 		}

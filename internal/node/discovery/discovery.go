@@ -173,7 +173,7 @@ func (s *Source) Recent(ctx context.Context) []string {
 	s.mu.Unlock()
 
 	notify.Wake(s.wake)
-	_ = clock.Sleep(ctx, clock.System(), refreshWait, refreshed) // the caller notices the end of ctx
+	_ = clock.Sleep(ctx, refreshWait, refreshed) // the caller notices the end of ctx
 
 	s.mu.Lock()
 	defer s.mu.Unlock()

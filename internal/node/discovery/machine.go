@@ -110,7 +110,7 @@ func (m machine) facing(ctx context.Context, own []netip.Addr, join []string) []
 
 // resolveAll returns the IP addresses behind join. It leaves out names that fail, since discovery may not work yet.
 func (m machine) resolveAll(ctx context.Context, join []string) []netip.Addr {
-	ctx, cancel := clock.WithTimeout(ctx, clock.System(), lookupWait)
+	ctx, cancel := clock.CancelAfter(ctx, lookupWait)
 	defer cancel()
 
 	results := make([][]netip.Addr, len(join))

@@ -35,7 +35,7 @@ func (s *Source) Watch(ctx context.Context, cfg WatchConfig) {
 	defer duplicate.End()
 
 	remember := 0
-	for clock.Sleep(ctx, clock.System(), watchInterval, nil) == nil && cfg.Failure() == nil {
+	for clock.Sleep(ctx, watchInterval, nil) == nil && cfg.Failure() == nil {
 		addrs := s.Recent(ctx)
 		if err := s.Err(); err != nil && s.cfg.Discover != nil { // Join may name nodes that have left long ago
 			failing.Fail(problem.Subject{}, err)

@@ -83,7 +83,7 @@ func (w *Watch) Run(ctx context.Context, cfg Config) {
 		if lowSpace || lowBallast {
 			every = pollSoon
 		}
-		_ = clock.Sleep(ctx, clock.System(), every, w.wake) // the loop checks ctx
+		_ = clock.Sleep(ctx, every, w.wake) // the loop checks ctx
 	}
 }
 

@@ -55,7 +55,7 @@ type Agent struct {
 func NewAgent(cfg Config) *Agent {
 	a := &Agent{cfg: cfg, wake: make(chan struct{}, 1)}
 	a.obstacle.Store(&errNotCaughtUp)
-	a.uptime.Store(new(standing.NewUptime(clock.System().Now())))
+	a.uptime.Store(new(standing.NewUptime(time.Now())))
 	return a
 }
 
@@ -104,11 +104,11 @@ func (a *Agent) holdsAnything(self metastore.Member) bool {
 }
 
 // Age returns standing.Facts.Age.
-func (a *Agent) Age() time.Duration { return a.uptime.Load().Age(clock.System().Now()) }
+func (a *Agent) Age() time.Duration { return a.uptime.Load().Age(time.Now()) }
 
 // noteUptime starts a disposable member's age again if it was taken for dead.
 func (a *Agent) noteUptime(members []metastore.Member, self metastore.Member) {
-	now := clock.System().Now()
+	now := time.Now()
 	if len(members) == 1 { // a sole member records few heartbeats
 		a.uptime.Store(new(a.uptime.Load().Skip(now)))
 		return
@@ -121,7 +121,7 @@ func (a *Agent) Run(ctx context.Context) {
 	meta := a.cfg.Meta
 	unmarked := a.cfg.Problems.Track(problem.DisposalPending)
 
-	clock.Loop(ctx, clock.System(), meta.CaughtUp(), func() clock.Wake {
+	clock.Loop(ctx, meta.CaughtUp(), func() clock.Wake {
 		_, changed := meta.Watch()
 		wake := clock.Wake{On: changed, Or: a.wake}
 		members := meta.Members()
@@ -202,7 +202,7 @@ func (a *Agent) noteDead(members []metastore.Member) {
 
 		at, known := a.deadSince[m.Node]
 		if !known {
-			at = clock.System().Now()
+			at = time.Now()
 		}
 		dead[m.Node] = at
 	}
@@ -220,7 +220,7 @@ func (a *Agent) removeAbandoned(ctx context.Context, members []metastore.Member,
 
 		// Leaders may be replaced faster than removeAfter, so the heartbeats' timestamps count too. A
 		// wrong clock can only hasten the removal of a member that holds nothing.
-		deadFor := max(clock.System().Now().Sub(seen), self.Liveness.Stamp.Time().Sub(m.Liveness.Stamp.Time()))
+		deadFor := max(time.Since(seen), self.Liveness.Stamp.Time().Sub(m.Liveness.Stamp.Time()))
 		replicas, _, err := meta.Load(m.Node)
 		if err != nil || !abandoned(m.Liveness, deadFor, replicas) || a.checkRemaining(members, m.Node) != nil {
 			continue

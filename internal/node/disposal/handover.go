@@ -46,7 +46,7 @@ type HandOver struct {
 func (h HandOver) Wait(ctx context.Context) error {
 	waiting := h.Problems.Track(problem.StopWaiting)
 	defer waiting.End()
-	began := clock.System().Now()
+	began := time.Now()
 	warnAt := began.Add(problem.StopWaiting.After)
 
 	for {
@@ -59,7 +59,7 @@ func (h HandOver) Wait(ctx context.Context) error {
 		empty := h.Empty()
 		unready := h.Unready()
 		spared := h.Spared()
-		if spared && (h.Leaving() || ended != nil || unready != "" || clock.System().Now().Sub(began) >= emptyLimit) {
+		if spared && (h.Leaving() || ended != nil || unready != "" || time.Since(began) >= emptyLimit) {
 			return nil
 		}
 
@@ -80,7 +80,7 @@ func (h HandOver) Wait(ctx context.Context) error {
 		} else {
 			waiting.Fail(problem.Subject{Node: h.Name}, errors.New(state))
 		}
-		if now := clock.System().Now(); now.After(warnAt) {
+		if now := time.Now(); now.After(warnAt) {
 			warnAt = now.Add(time.Minute)
 			h.Logger.Warn("waiting to stop", zap.String("reason", state))
 		}
@@ -89,6 +89,6 @@ func (h HandOver) Wait(ctx context.Context) error {
 		if empty {
 			poll = emptyPoll
 		}
-		_ = clock.Sleep(ctx, clock.System(), poll, changed) // the next round sees that ctx has ended
+		_ = clock.Sleep(ctx, poll, changed) // the next round sees that ctx has ended
 	}
 }

@@ -91,9 +91,9 @@ func (l *Log) Run(ctx context.Context, meta *metastore.Store) {
 		case <-l.wake:
 		case <-ctx.Done():
 		}
-		_ = clock.Sleep(ctx, clock.System(), delay, nil)
+		_ = clock.Sleep(ctx, delay, nil)
 		l.report(meta)
-		_ = clock.Sleep(ctx, clock.System(), interval-delay, nil)
+		_ = clock.Sleep(ctx, interval-delay, nil)
 	}
 }
 

@@ -10,7 +10,6 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/problem"
 )
 
@@ -21,7 +20,7 @@ func (l *Loop) call(e Kind, call func()) {
 	}
 
 	l.calls[e].Add(1)
-	now := clock.System().Now()
+	now := time.Now()
 	l.busySince.Store(&now)
 	defer l.busySince.Store(nil)
 
@@ -53,7 +52,7 @@ func (l *Loop) Busy() time.Duration {
 	if since == nil {
 		return 0
 	}
-	return clock.System().Now().Sub(*since)
+	return time.Since(*since)
 }
 
 // Inside reports whether the caller is an Events callback.

@@ -18,7 +18,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -102,7 +101,7 @@ func (l *Loop) Start() {
 // run reports events until the node is closed.
 func (l *Loop) run() {
 	defer close(l.done)
-	timer := clock.System().NewTimer(pollInterval)
+	timer := time.NewTimer(pollInterval)
 	defer timer.Stop()
 
 	for l.ctx.Err() == nil {
@@ -123,7 +122,7 @@ func (l *Loop) run() {
 		var again <-chan time.Time
 		if l.cfg.On.ReplicaFailed != nil || l.cfg.On.ReadinessChanged != nil || l.cfg.On.MemberChanged != nil {
 			timer.Reset(pollInterval)
-			again = timer.C()
+			again = timer.C
 		}
 		select {
 		case <-l.wake:

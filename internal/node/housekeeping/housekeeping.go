@@ -34,7 +34,7 @@ func Run(ctx context.Context, cfg Config) {
 	ids := cfg.Problems.Track(problem.MessageIDsOverBudget)
 	defer ids.End()
 
-	for clock.Sleep(ctx, clock.System(), interval, nil) == nil {
+	for clock.Sleep(ctx, interval, nil) == nil {
 		report(ids, checkMessageIDs(cfg.Replicas(), cfg.MemoryBytes))
 
 		cfg.Leftovers.Retry()

@@ -149,7 +149,6 @@ type Config struct {
 	// Within is the time that ReadIndex may take on a replica that has caught up. Unlike
 	// a comparison of offsets, this can hold under continuous writes.
 	Within time.Duration
-	Clock  clock.Clock
 	// Rebuilds says that the cluster rebuilds the replicas of dead members.
 	Rebuilds bool
 	Source   func() status.Source
@@ -225,7 +224,7 @@ func (c *Check) Run(ctx context.Context) {
 		if c.previous.reports != nil {
 			wait = samplePause
 		}
-		_ = clock.Sleep(ctx, c.cfg.Clock, wait, nil) // the next attempt sees that ctx has ended
+		_ = clock.Sleep(ctx, wait, nil) // the next attempt sees that ctx has ended
 	}
 }
 
@@ -285,7 +284,7 @@ func (c *Check) checkFleet(self raftlog.NodeID, v View, s sample) string {
 	}
 	c.previous = s
 
-	now := clock.System().Now()
+	now := time.Now()
 	silent := map[raftlog.NodeID]bool{}
 	for _, m := range v.Members {
 		silent[m.Node] = !s.responded(m.Node)
@@ -346,7 +345,7 @@ func (c *Check) catchUp(ctx context.Context, own []Partition) string {
 		slots <- struct{}{}
 		reads.Go(func() {
 			defer func() { <-slots }()
-			ctx, cancel := clock.WithTimeout(ctx, c.cfg.Clock, c.cfg.Within)
+			ctx, cancel := clock.CancelAfter(ctx, c.cfg.Within)
 			defer cancel()
 			errs[i] = c.cfg.ReadIndex(ctx, p.Topic.Incarnation, p.Index)
 		})

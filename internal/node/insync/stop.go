@@ -33,7 +33,7 @@ func PlanStop(ctx context.Context, v View, stop raftlog.NodeID, source status.So
 	first := gather(ctx, v, stop, source)
 	outage := outageOf(v, stop, first, first)
 	for _, wait := range []time.Duration{within / 16, within * 3 / 16, within * 3 / 4} {
-		if outage.None() || clock.Sleep(ctx, clock.System(), wait, nil) != nil {
+		if outage.None() || clock.Sleep(ctx, wait, nil) != nil {
 			break
 		}
 		outage = outageOf(v, stop, first, gather(ctx, v, stop, source))
@@ -89,7 +89,7 @@ type leader struct {
 }
 
 func gather(ctx context.Context, v View, stop raftlog.NodeID, source status.Source) sample {
-	ctx, cancel := clock.WithTimeout(ctx, clock.System(), reportTimeout)
+	ctx, cancel := clock.CancelAfter(ctx, reportTimeout)
 	defer cancel()
 	reports := map[raftlog.NodeID]status.Report{}
 	var mu sync.Mutex

@@ -95,7 +95,7 @@ func (t *Turn) Wait(
 			blocked(v.cost, v.awaited)
 		}
 
-		if err := clock.Sleep(ctx, clock.System(), within/4+rand.N(within/2), nil); err != nil {
+		if err := clock.Sleep(ctx, within/4+rand.N(within/2), nil); err != nil {
 			return err
 		}
 	}

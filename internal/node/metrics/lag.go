@@ -85,7 +85,7 @@ func ReadLag(source status.Source) LagStats {
 
 // fetchReports returns the nodes' reports. That of a node that fails is empty.
 func fetchReports(source status.Source, nodes []storage.NodeID) []status.Report {
-	ctx, cancel := clock.WithTimeout(context.Background(), clock.System(), reportTimeout)
+	ctx, cancel := clock.CancelAfter(context.Background(), reportTimeout)
 	defer cancel()
 	reports := make([]status.Report, len(nodes))
 	var calls sync.WaitGroup

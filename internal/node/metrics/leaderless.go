@@ -5,7 +5,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -23,14 +22,14 @@ func (l *Leaderless) Total() time.Duration {
 	if l.since.IsZero() {
 		return l.spent
 	}
-	return l.spent + clock.System().Now().Sub(l.since)
+	return l.spent + time.Since(l.since)
 }
 
 func (l *Leaderless) note(none bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	now := clock.System().Now()
+	now := time.Now()
 	switch {
 	case none && l.since.IsZero():
 		l.since = now

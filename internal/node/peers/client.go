@@ -185,7 +185,7 @@ func (c *Client) AwaitPath(ctx context.Context) {
 		done := p.mu.round >= entranceRounds || p.mu.links.settled()
 		p.mu.Unlock()
 		// Without a signal, the client was fenced and has stopped probing.
-		if done || clock.Sleep(ctx, clock.System(), 2*probeInterval, probed) != nil || !notify.Closed(probed) {
+		if done || clock.Sleep(ctx, 2*probeInterval, probed) != nil || !notify.Closed(probed) {
 			return
 		}
 	}
@@ -246,7 +246,7 @@ func (c *Client) askFirst(ctx context.Context, req []byte) (a answer) {
 	answers := make(chan answer, len(c.addrs))
 	asked := 0
 	waiting := 0
-	hedge := clock.System().NewTimer(firstHedge)
+	hedge := time.NewTimer(firstHedge)
 	defer hedge.Stop()
 
 	for due := true; due || waiting > 0; {
@@ -262,7 +262,7 @@ func (c *Client) askFirst(ctx context.Context, req []byte) (a answer) {
 		}
 
 		select {
-		case <-hedge.C():
+		case <-hedge.C:
 			due = true
 		case a = <-answers:
 			c.mu.Lock()

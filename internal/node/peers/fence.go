@@ -12,7 +12,6 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
@@ -179,7 +178,7 @@ func (n *Network) LearnPlanTag(recoveries []metastore.Recovery, identity func(pl
 
 // due reports whether the rejection of a peer should be logged now.
 func (f *fence) due(by rejection) bool {
-	now := clock.System().Now()
+	now := time.Now()
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	last, known := f.logged[by]
@@ -270,7 +269,7 @@ func (n *Network) WaitFenced(ctx context.Context) (Fencing, bool) {
 func (n *Network) sendEpoch(ctx context.Context, addr string, epoch uint64) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer clock.System().AfterFunc(fenceCall, cancel).Stop()
+	defer time.AfterFunc(fenceCall, cancel).Stop()
 	_, err := n.Transport.Call(ctx, addr, fenceMethod, binary.BigEndian.AppendUint64(nil, epoch))
 	if err != nil {
 		n.cfg.Logger.Debug("cannot notify a peer of the recovery epoch", zap.String("addr", addr), zap.Error(err))

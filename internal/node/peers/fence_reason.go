@@ -5,8 +5,8 @@ import (
 	"encoding/binary"
 	"slices"
 	"sync"
+	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/transport"
@@ -101,7 +101,7 @@ func (n *Network) requestFenceReason(ctx context.Context, f *fenced) Fencing {
 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer clock.System().AfterFunc(fenceCall, cancel).Stop()
+	defer time.AfterFunc(fenceCall, cancel).Stop()
 
 	var mu sync.Mutex
 	found := f.Fencing

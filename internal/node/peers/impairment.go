@@ -74,7 +74,7 @@ func (n *Network) RecordImpairments(ctx context.Context) {
 			if now == m.Liveness.Impairment {
 				continue
 			}
-			ctx, cancel := clock.WithTimeout(ctx, clock.System(), recordTimeout)
+			ctx, cancel := clock.CancelAfter(ctx, recordTimeout)
 			err := meta.SetImpairment(ctx, m.Node, now)
 			cancel()
 			if err != nil {
@@ -117,7 +117,7 @@ func (a Admitter) Admit(ctx context.Context, joiner metastore.Admission) (metast
 // callBack reports whether the joiner answers at its address. A node without a cluster
 // answers every membership call with its nonce.
 func (n *Network) callBack(ctx context.Context, joiner metastore.Admission) bool {
-	ctx, cancel := clock.WithTimeout(ctx, clock.System(), callBackTimeout)
+	ctx, cancel := clock.CancelAfter(ctx, callBackTimeout)
 	defer cancel()
 	b, err := n.Transport.Call(ctx, joiner.Addr, membership.MethodBacklog, membership.BacklogRequest{Nonce: joiner.Nonce}.Encode())
 	if err != nil {

@@ -32,7 +32,7 @@ func (n *Network) Limit() msglimit.Limit { return msglimit.Limit(n.limit.Load())
 // transport keeps bulk responses apart from the others.
 func (n *Network) LearnLimit(ctx context.Context) {
 	// The result lasts for the node's lifetime, so it must not depend on the caller's deadline.
-	ctx, cancel := clock.WithTimeout(context.WithoutCancel(ctx), clock.System(), limitTimeout)
+	ctx, cancel := clock.CancelAfter(context.WithoutCancel(ctx), limitTimeout)
 	defer cancel()
 
 	// Calling itself keeps the request off the network if the transport has no limit.

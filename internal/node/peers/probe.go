@@ -86,7 +86,7 @@ func (n *Network) Probe(ctx context.Context) {
 	}
 	var probing sync.WaitGroup
 	defer probing.Wait()
-	ticker := clock.System().NewTicker(probeInterval)
+	ticker := time.NewTicker(probeInterval)
 	defer ticker.Stop()
 	for newRound := false; n.Fenced() == nil; {
 		for _, p := range n.dueProbes(newRound) {
@@ -98,7 +98,7 @@ func (n *Network) Probe(ctx context.Context) {
 		}
 		n.sampleDisk()
 		select {
-		case <-ticker.C():
+		case <-ticker.C:
 			newRound = true
 		case <-n.prober.wake:
 			newRound = false
@@ -172,10 +172,10 @@ func (n *Network) probe(ctx context.Context, along path) (watchable bool) {
 	if !ok {
 		return false
 	}
-	ctx, cancel := clock.WithTimeout(ctx, clock.System(), probeTimeout)
+	ctx, cancel := clock.CancelAfter(ctx, probeTimeout)
 	defer cancel()
 	stops := n.prober.stopsOf(along.to)
-	sent := clock.System().Now()
+	sent := time.Now()
 	b, err := n.callVia(ctx, along, addr, probeMethod, nil)
 	if n.ordered.Load() {
 		n.windowOf(along.to).noteProbe(sent, isResponse(err))
@@ -242,7 +242,7 @@ func (n *Network) publishLocked() {
 		if rt != nil && rt.via != l.via {
 			// Calls on a detour that still works are left to finish.
 			if l.via != 0 || l.streak < healedAfter || l.viaMissed > 1 {
-				clock.System().AfterFunc(abandonAfter, rt.abandon)
+				time.AfterFunc(abandonAfter, rt.abandon)
 			}
 			if l.via != 0 {
 				n.cfg.Logger.Warn("the link to a peer is broken; relaying", zap.String("peer", n.nameOf(node)), zap.String("via", n.nameOf(l.via)))

@@ -9,7 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
@@ -134,7 +133,7 @@ func (n *Network) probeSoon(node raftlog.NodeID, w *readWindow) {
 		return
 	}
 
-	clock.System().AfterFunc(overtakenAfter, func() {
+	time.AfterFunc(overtakenAfter, func() {
 		w.swapProbeDue(false)
 		p := n.prober
 		p.mu.Lock()
@@ -244,7 +243,7 @@ func (w *readWindow) change(f func(now time.Time)) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
-	now := clock.System().Now()
+	now := time.Now()
 	w.delivered *= math.Exp(-now.Sub(w.updated).Seconds() / (2*w.roundTrip + readQueueDelay).Seconds())
 	w.updated = now
 	f(now)

@@ -8,9 +8,9 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/stelelog/stele/internal/backoff"
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/nodename"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/raftlog"
@@ -52,11 +52,11 @@ func (n *Network) call(ctx context.Context, to raftlog.NodeID, addr, method stri
 	defer cancel()
 	defer context.AfterFunc(rt.ctx, cancel)()
 
-	sent := clock.System().Now()
+	sent := time.Now()
 	resp, err := n.callVia(onRoute, path{to, rt.via}, addr, method, req)
 	switch {
 	case err == nil:
-		if provesPath(clock.System().Now().Sub(sent), len(req)+len(resp)) {
+		if provesPath(time.Since(sent), len(req)+len(resp)) {
 			rt.answered.Store(true)
 		}
 	case ctx.Err() == nil && errors.Is(err, context.Canceled): // not by the caller

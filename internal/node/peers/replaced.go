@@ -22,7 +22,7 @@ const (
 // Silence alone never counts, since the members may return with their data.
 func (c *Client) WaitReplaced(ctx context.Context) []string {
 	sightings := 0
-	for clock.Sleep(ctx, clock.System(), replacedInterval, nil) == nil && c.net.Fenced() == nil {
+	for clock.Sleep(ctx, replacedInterval, nil) == nil && c.net.Fenced() == nil {
 		lost := !c.net.responded.Swap(false)
 		c.lost.Store(lost)
 		if !lost {

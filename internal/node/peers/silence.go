@@ -41,7 +41,7 @@ func (n *Network) abandonSilentLocked() {
 
 // silence abandons the calls on a route after a delay, and returns the silent route that replaces it.
 func (rt *route) silence(delay time.Duration) *route {
-	clock.System().AfterFunc(delay, rt.abandon)
+	time.AfterFunc(delay, rt.abandon)
 	next := newRoute(rt.via)
 	next.silent.Store(true)
 	return next
@@ -69,7 +69,7 @@ func (n *Network) refuseSilent(ctx context.Context, to raftlog.NodeID) error {
 		return nil
 	}
 	if p.recheckDue(to) {
-		ctx, cancel := clock.WithTimeout(ctx, clock.System(), recheckWait)
+		ctx, cancel := clock.CancelAfter(ctx, recheckWait)
 		n.probe(ctx, path{to: to})
 		cancel()
 	}
@@ -82,7 +82,7 @@ func (n *Network) refuseSilent(ctx context.Context, to raftlog.NodeID) error {
 }
 
 func (p *prober) recheckDue(to raftlog.NodeID) bool {
-	now := clock.System().Now()
+	now := time.Now()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	l := p.mu.links[to]

@@ -10,7 +10,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/msglimit"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/transport"
@@ -80,7 +79,7 @@ type heldResponse struct {
 	id     responseID
 	owner  responseOwner
 	data   []byte
-	expiry clock.Stopper
+	expiry *time.Timer
 }
 
 // A responseOwner is a user, or else a node.
@@ -158,7 +157,7 @@ func (h *heldResponses) part(req []byte, limit msglimit.Limit) ([]byte, error) {
 }
 
 func (h *heldResponses) expireLaterLocked(r *heldResponse) {
-	r.expiry = clock.System().AfterFunc(h.patience, func() {
+	r.expiry = time.AfterFunc(h.patience, func() {
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		h.dropLocked(r)

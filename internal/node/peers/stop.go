@@ -59,7 +59,7 @@ func (n *Network) callWatch(ctx context.Context, to raftlog.NodeID, timeout time
 		return nil, transport.ErrUnreachable
 	}
 
-	ctx, cancel := clock.WithTimeout(ctx, clock.System(), timeout)
+	ctx, cancel := clock.CancelAfter(ctx, timeout)
 	defer cancel()
 	ctx, release := netaddr.AllowCall(ctx, timeout)
 	defer release()
@@ -150,7 +150,7 @@ func (n *Network) answerWatch(ctx context.Context, from transport.Peer) []byte {
 	}
 
 	w.add(from.Node)
-	if clock.Sleep(ctx, clock.System(), watchTime, w.stopping) == nil && notify.Closed(w.stopping) {
+	if clock.Sleep(ctx, watchTime, w.stopping) == nil && notify.Closed(w.stopping) {
 		return announcement.encode()
 	}
 	w.remove(from.Node)
@@ -163,7 +163,7 @@ func (n *Network) AnnounceClose() {
 	w := &n.watchers
 	close(w.stopping)
 
-	limit := clock.System().NewTimer(stopGrace)
+	limit := time.NewTimer(stopGrace)
 	defer limit.Stop()
 	for {
 		w.mu.Lock()
@@ -176,7 +176,7 @@ func (n *Network) AnnounceClose() {
 
 		select {
 		case <-changed:
-		case <-limit.C():
+		case <-limit.C:
 			return
 		}
 	}

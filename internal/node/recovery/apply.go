@@ -4,8 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/node/metadir"
 	"github.com/stelelog/stele/internal/node/startup"
 	"github.com/stelelog/stele/membership"
@@ -178,7 +178,7 @@ func (r *recovery) discardMetadata() error {
 			return r.store.QuarantineDir(metadir.Name, storage.Reason{
 				Kind: storage.ReasonRecovery,
 				Text: reason,
-				At:   clock.System().Now(),
+				At:   time.Now(),
 			})
 		}
 	}

@@ -39,7 +39,7 @@ func (n *Node) inquire(life context.Context, last lastView) error {
 	cfg.Caller = q
 	joiner := membership.NewJoiner(cfg)
 
-	for deadline := clock.System().Now().Add(inquiryPatience); ; {
+	for deadline := time.Now().Add(inquiryPatience); ; {
 		q.metMember.Store(false)
 		reply, err := joiner.Once(ctx)
 		switch {
@@ -48,7 +48,7 @@ func (n *Node) inquire(life context.Context, last lastView) error {
 			return raftlog.ErrClosed
 		case ctx.Err() != nil:
 			return context.Cause(ctx)
-		case clock.System().Now().After(deadline):
+		case time.Now().After(deadline):
 			return nil
 		case err == nil && reply.Status == membership.StatusDeferred:
 			err = errors.New(reply.Reason) // its removal is about to finish
@@ -57,7 +57,7 @@ func (n *Node) inquire(life context.Context, last lastView) error {
 		}
 
 		n.OnInquiry(new(fmt.Sprintf("asking the cluster whether this disposable node is still a member: %v", err)))
-		_ = clock.Sleep(ctx, clock.System(), inquiryInterval, nil) // the next round sees that ctx has ended
+		_ = clock.Sleep(ctx, inquiryInterval, nil) // the next round sees that ctx has ended
 	}
 }
 

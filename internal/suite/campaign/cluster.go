@@ -392,5 +392,5 @@ func (in *inspection) judge(topic string, ends []int64, replicas int) error {
 
 // wait waits, unless ctx ends.
 func wait(ctx context.Context, d time.Duration) error {
-	return clock.Sleep(ctx, clock.System(), d, nil)
+	return clock.Sleep(ctx, d, nil)
 }

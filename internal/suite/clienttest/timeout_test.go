@@ -60,7 +60,7 @@ type slowHandler struct {
 
 func (h slowHandler) HandleCall(ctx context.Context, from transport.Peer, method string, request []byte) ([]byte, error) {
 	if method == h.delayed.Load() {
-		if err := clock.Sleep(ctx, clock.System(), slowCallTime, nil); err != nil {
+		if err := clock.Sleep(ctx, slowCallTime, nil); err != nil {
 			return nil, err
 		}
 	}
@@ -92,7 +92,7 @@ func TestALongCallTimeoutIsNotCutShort(t *testing.T) {
 		follower := f.Node((f.MetadataLeader() + 1) % f.Len())
 
 		// A deadline of the caller would reach the transport.
-		ctx, cancel := clock.WithTimeout(t.Context(), clock.System(), 5*time.Minute)
+		ctx, cancel := clock.CancelAfter(t.Context(), 5*time.Minute)
 		defer cancel()
 
 		slow.delayed.Store("topic.request")

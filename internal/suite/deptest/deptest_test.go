@@ -160,33 +160,3 @@ func TestTopLevel(t *testing.T) {
 		t.Errorf("%s does not belong at the top level: documentation lives in docs", name)
 	}
 }
-
-// beyondTheClock are the directories that are no part of a node: programs that
-// watch real ones, tests, and the clock itself.
-var beyondTheClock = []string{"internal/clock/", "internal/suite/deptest/", "internal/testkit/testcluster/", "internal/suite/campaign/", "internal/suite/compare/", "internal/suite/shake/", "internal/bench/versus/", "internal/suite/release/", "topic/topictest/", "topic/internal/rig/", "topic/admin/", "internal/daemon/", "examples/"}
-
-// TestClock keeps the wall clock behind its seam.
-func TestClock(t *testing.T) {
-	root := filepath.Join("..", "..", "..")
-	words := []string{"time.Sleep(", "time.Now(", "time.After(", "time.AfterFunc(", "time.Since(", "time.Until(", "time.NewTimer(", "time.NewTicker(", "time.Tick("}
-	err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
-		require.NoError(t, err)
-		if d.IsDir() && strings.HasPrefix(d.Name(), ".") && len(d.Name()) > 2 {
-			return filepath.SkipDir
-		}
-		rel, _ := filepath.Rel(root, path)
-		outside := func(dir string) bool { return strings.HasPrefix(filepath.ToSlash(rel), dir) }
-		if !strings.HasSuffix(rel, ".go") || strings.HasSuffix(rel, "_test.go") || slices.ContainsFunc(beyondTheClock, outside) {
-			return nil
-		}
-		text, err := os.ReadFile(path)
-		require.NoError(t, err)
-		for _, w := range words {
-			if strings.Contains(string(text), w) {
-				t.Errorf("%s uses %s): take a clock.Clock instead", rel, w)
-			}
-		}
-		return nil
-	})
-	require.NoError(t, err)
-}

@@ -19,7 +19,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
@@ -348,9 +347,9 @@ func TestAbortCutsACloseShort(t *testing.T) {
 		closed := make(chan error)
 		go func() { closed <- node.Close(context.Background()) }()
 		c.Sleep(time.Millisecond)
-		start := clock.System().Now()
+		start := time.Now()
 		node.Abort()
-		require.Less(t, clock.System().Now().Sub(start), 100*time.Millisecond, "in virtual time")
+		require.Less(t, time.Since(start), 100*time.Millisecond, "in virtual time")
 		<-closed
 	})
 }

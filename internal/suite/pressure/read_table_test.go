@@ -116,7 +116,7 @@ func (q *oneQueue) Call(ctx context.Context, to, method string, request []byte) 
 	}
 
 	wait := q.link.Due(time.Now(), len(response)) + time.Duration(q.delay.Load())
-	if clock.Sleep(ctx, clock.System(), wait, nil) != nil {
+	if clock.Sleep(ctx, wait, nil) != nil {
 		return nil, errors.Join(transport.ErrInterrupted, ctx.Err())
 	}
 	return response, nil

@@ -3,8 +3,6 @@ package pipenet
 import (
 	"sync"
 	"time"
-
-	"github.com/stelelog/stele/internal/clock"
 )
 
 // packetBytes is the most that a connection sends before the other connections of its link get a turn.
@@ -63,7 +61,7 @@ func (d *direction) set(l Link) {
 func (d *direction) stall(lasting time.Duration) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	now := clock.System().Now()
+	now := time.Now()
 	d.free = now.Add(max(d.free.Sub(now), 0) + lasting)
 }
 
@@ -83,7 +81,7 @@ func (d *direction) carry(bytes int) (wait, delay time.Duration) {
 		return 0, d.link.Delay
 	}
 
-	now := clock.System().Now()
+	now := time.Now()
 	wait = max(d.free.Sub(now), 0) + time.Duration(8*bytes)*time.Second/time.Duration(d.link.BitsPerSecond)
 	d.free = now.Add(wait)
 	return wait, d.link.Delay
@@ -102,7 +100,7 @@ func (r route) send(bytes int) (delay time.Duration) {
 	}
 
 	if longest > 0 {
-		<-clock.System().NewTimer(longest).C()
+		time.Sleep(longest)
 	}
 	return delay
 }

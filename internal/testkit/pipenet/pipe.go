@@ -7,8 +7,6 @@ import (
 	"slices"
 	"sync"
 	"time"
-
-	"github.com/stelelog/stele/internal/clock"
 )
 
 // Pipe is like net.Pipe, but writes do not wait for reads. TLS needs this when both
@@ -88,7 +86,7 @@ func (h *half) send(packet []byte) error {
 
 	h.buf = append(h.buf, packet...)
 	if delay > 0 {
-		clock.System().AfterFunc(delay, func() { h.change(func(h *half) { h.arrived += size }) })
+		time.AfterFunc(delay, func() { h.change(func(h *half) { h.arrived += size }) })
 		return nil
 	}
 

@@ -4,8 +4,6 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"github.com/stelelog/stele/internal/clock"
 )
 
 // Year is the year on whose first midnight, in UTC, [Test] starts. It has the calendar of 2000.
@@ -23,7 +21,7 @@ func TestIn(t *testing.T, year int, f func(*testing.T)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		start := time.Date(year, 1, 1, 0, 0, 0, 0, time.UTC)
-		<-clock.System().NewTimer(start.Sub(clock.System().Now())).C()
+		time.Sleep(time.Until(start))
 		f(t)
 	})
 }

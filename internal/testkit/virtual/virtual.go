@@ -6,21 +6,17 @@
 // return a nanosecond later. Unlike synctest.Wait, they may be called concurrently.
 package virtual
 
-import (
-	"time"
-
-	"github.com/stelelog/stele/internal/clock"
-)
+import "time"
 
 // Sleep advances time by d and waits for all work that is due.
-func Sleep(d time.Duration) { <-clock.System().NewTimer(d + time.Nanosecond).C() }
+func Sleep(d time.Duration) { time.Sleep(d + time.Nanosecond) }
 
 // Until polls a condition and reports whether it held within limit. It returns after all other
 // work of that instant has finished.
 func Until(limit, every time.Duration, holds func() bool) bool {
-	deadline := clock.System().Now().Add(limit)
+	deadline := time.Now().Add(limit)
 	for Sleep(0); !holds(); Sleep(every) {
-		if clock.System().Now().After(deadline) {
+		if time.Now().After(deadline) {
 			return false
 		}
 	}

@@ -288,7 +288,7 @@ func (f *flags) watchDecommission(ctx context.Context, c *client.Client, last ap
 			}
 		}
 
-		if clock.Sleep(ctx, clock.System(), 500*time.Millisecond, nil) != nil {
+		if clock.Sleep(ctx, 500*time.Millisecond, nil) != nil {
 			return ctx.Err()
 		}
 	}

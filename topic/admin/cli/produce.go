@@ -280,7 +280,7 @@ func (p *producing) sendAll(ctx context.Context, batch []line) error {
 		case len(rest) < len(batch):
 			until = time.Now().Add(p.client.Timeout)
 		}
-		if clock.Sleep(ctx, clock.System(), pause, nil) != nil || !time.Now().Before(until) {
+		if clock.Sleep(ctx, pause, nil) != nil || !time.Now().Before(until) {
 			if p.repeats > repeatsBefore { // an attempt had an unknown outcome
 				return fmt.Errorf("%s may or may not have been appended: %w", describe(rest), why)
 			}

@@ -20,9 +20,6 @@ var ErrUnknown = raftlog.Retry(errors.New("topic: the cluster's time is not know
 var ErrInDoubt = raftlog.Retry(errors.New("topic: the key may have expired while the cluster was down, and nothing confirms the clock; " +
 	"that is settled at most five minutes after the start, or at once with a synchronized clock or TrustClock"))
 
-// monotonic returns a time that is only used to measure intervals.
-func monotonic() time.Time { return clock.System().Now() }
-
 // An anchor ties a line to the monotonic clock. It is immutable.
 type anchor struct {
 	line line
@@ -39,8 +36,7 @@ func (a *anchor) lineAt(t time.Time) *line {
 	return &l
 }
 
-// A Clock is a node's view of the cluster's time. Its timers are those of the node. It is safe
-// for concurrent use.
+// A Clock is a node's view of the cluster's time. It is safe for concurrent use.
 type Clock struct {
 	clock.Clock
 	env     *local.Env
@@ -74,7 +70,7 @@ func (c *Clock) present() (Reading, bool) {
 	if a == nil {
 		return Reading{}, false
 	}
-	return Reading{*a.lineAt(monotonic()), instantOf(c.Clock.Now())}, true
+	return Reading{*a.lineAt(time.Now()), instantOf(c.Clock.Now())}, true
 }
 
 // Now returns the append time for a batch: Reading.Stamp, or the local time if there is no reading.
@@ -137,8 +133,8 @@ func (c *Clock) fetch(ctx context.Context, topic string) (Reading, error) {
 
 // ask returns a member's line, or what the members' clocks say if they are of an older release.
 func (c *Clock) ask(ctx context.Context, topic string) *line {
-	if a := c.asked.Load(); a != nil && topic == "" && monotonic().Sub(a.at) < tickEvery {
-		return a.lineAt(monotonic())
+	if a := c.asked.Load(); a != nil && topic == "" && time.Since(a.at) < tickEvery {
+		return a.lineAt(time.Now())
 	}
 	p := c.poll(ctx, c.others(), topic, true)
 	if p.newest == nil && !c.shares() && len(p.clocks) > 1 {

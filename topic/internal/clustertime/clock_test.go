@@ -18,7 +18,7 @@ func TestNothingIsOldBeforeTheTimeIsKnown(t *testing.T) {
 func TestClientsOfOlderReleasesGetNoHold(t *testing.T) {
 	for _, format := range []byte{version, withHold, withSetback} {
 		c := New(&local.Env{Clock: clock.System()})
-		c.current.Store(&anchor{line{steady: span{epoch, epoch}, hold: maxTime, setback: day, restored: 1}, monotonic()})
+		c.current.Store(&anchor{line{steady: span{epoch, epoch}, hold: maxTime, setback: day, restored: 1}, time.Now()})
 		c.past.Store(new(cachedPast))
 		response, err := c.Serve([]byte{format, 0})
 		require.NoError(t, err)

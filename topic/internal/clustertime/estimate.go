@@ -35,12 +35,12 @@ func (e *Estimate) Now(ctx context.Context, c *Clock, topic string) (time.Time, 
 }
 
 func (e *Estimate) ask(ctx context.Context, c *Clock, topic string) (time.Time, bool) {
-	if a := e.asked.Load(); a == nil || monotonic().Sub(a.at) >= estimateFor {
+	if a := e.asked.Load(); a == nil || time.Since(a.at) >= estimateFor {
 		l := c.ask(ctx, topic)
 		if l == nil {
 			return time.Time{}, false
 		}
-		e.asked.Store(&anchor{*l, monotonic()})
+		e.asked.Store(&anchor{*l, time.Now()})
 	}
-	return e.asked.Load().lineAt(monotonic()).storeTime(), true
+	return e.asked.Load().lineAt(time.Now()).storeTime(), true
 }

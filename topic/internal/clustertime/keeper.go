@@ -44,7 +44,7 @@ type keeper struct {
 // Run keeps the time until the node is closed.
 func (c *Clock) Run() {
 	k := &keeper{Clock: c, ready: sync.OnceFunc(func() { close(c.tried) })}
-	clock.Loop(c.env.Life, c.Clock, c.env.Meta.CaughtUp(), func() (next clock.Wake) {
+	clock.Loop(c.env.Life, c.env.Meta.CaughtUp(), func() (next clock.Wake) {
 		_, changed := c.env.Meta.Watch()
 		if !c.shares() {
 			next.On = changed
@@ -59,13 +59,13 @@ func (c *Clock) Run() {
 // tick updates the line if that is due, and returns the time until the next call.
 func (k *keeper) tick() time.Duration {
 	if k.began.IsZero() {
-		k.began = monotonic()
+		k.began = time.Now()
 	}
 
 	leader, _ := k.env.Meta.Leader()
 	saved := k.checkpoint()
 	if k.due(saved) {
-		started := monotonic()
+		started := time.Now()
 		own := instantOf(k.env.Clock.Now())
 		k.polled = time.Time{}
 		if k.update(leader, saved) {
@@ -96,12 +96,12 @@ func (k *keeper) synchronized() bool {
 	return k.env.TrustClock || (k.env.Clock == clock.System() && kernelSynchronized())
 }
 
-func (k *keeper) impatient() bool { return monotonic().Sub(k.began) >= patience }
+func (k *keeper) impatient() bool { return time.Since(k.began) >= patience }
 
 // due reports whether the line needs an update. saved may be nil.
 func (k *keeper) due(saved *line) bool {
 	a := k.current.Load()
-	age := monotonic().Sub(k.polled)
+	age := time.Since(k.polled)
 	return a == nil || k.polled.IsZero() || age >= pollEvery ||
 		(instantOf(k.env.Clock.Now())-k.own-age).Abs() > Tolerance ||
 		a.line.shared != k.shares() || (saved != nil && saved.revision > a.line.revision)
@@ -162,7 +162,7 @@ func (k *keeper) update(leader raftlog.NodeID, saved *line) bool {
 		return voted
 	}
 
-	ctx, cancel := clock.WithTimeout(k.env.Life, k.env.Clock, callTimeout)
+	ctx, cancel := clock.CancelAfter(k.env.Life, callTimeout)
 	defer cancel()
 	return k.env.Meta.SetSetting(ctx, settingKey, string(next.checkpoint(p.vote).append(nil))) == nil && voted
 }
@@ -215,15 +215,15 @@ type poll struct {
 // shortly after a majority of the clocks has agreed.
 func (c *Clock) poll(ctx context.Context, nodes []raftlog.NodeID, topic string, hurry bool) poll {
 	own := instantOf(c.Clock.Now())
-	p := poll{vote: vote{clocks: []span{{own, own}}, nodes: len(nodes) + 1}, at: monotonic()}
+	p := poll{vote: vote{clocks: []span{{own, own}}, nodes: len(nodes) + 1}, at: time.Now()}
 
-	ctx, cancel := clock.WithTimeout(ctx, c.Clock, callTimeout)
+	ctx, cancel := clock.CancelAfter(ctx, callTimeout)
 	defer cancel()
 	request := encodeRequest(topic, formatOf(c.env.Meta.ClusterVersion()))
 	var (
 		calls sync.WaitGroup
 		mu    sync.Mutex
-		last  clock.Stopper // ends the wait for stragglers
+		last  *time.Timer // ends the wait for stragglers
 	)
 
 	for _, node := range nodes {
@@ -232,7 +232,7 @@ func (c *Clock) poll(ctx context.Context, nodes []raftlog.NodeID, topic string, 
 			if err != nil {
 				return
 			}
-			took := monotonic().Sub(p.at)
+			took := time.Since(p.at)
 			there, l, err := decodeResponse(response)
 			if err != nil {
 				return
@@ -250,7 +250,7 @@ func (c *Clock) poll(ctx context.Context, nodes []raftlog.NodeID, topic string, 
 			if hurry && l != nil && l.shared {
 				cancel()
 			} else if hurry && ok && s.width() <= Tolerance && last == nil {
-				last = c.AfterFunc(stragglers, cancel)
+				last = time.AfterFunc(stragglers, cancel)
 			}
 		})
 	}

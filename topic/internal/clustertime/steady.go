@@ -204,7 +204,7 @@ func (t *Timers[K]) Add(d time.Duration, keys ...K) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, key := range keys[:min(len(keys), maxTimers-len(t.all))] {
-		heap.Push(&t.all, timer[K]{key, monotonic().Add(d)})
+		heap.Push(&t.all, timer[K]{key, time.Now().Add(d)})
 	}
 }
 
@@ -214,7 +214,7 @@ func (t *Timers[K]) Take(n int, standby, limit time.Duration) (keys []K, wait ti
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for len(t.all) > 0 {
-		if left := t.all[0].due.Sub(monotonic()) + standby; left > 0 || len(keys) == n {
+		if left := time.Until(t.all[0].due) + standby; left > 0 || len(keys) == n {
 			return keys, min(max(left, 0), limit)
 		}
 		keys = append(keys, heap.Pop(&t.all).(timer[K]).key)

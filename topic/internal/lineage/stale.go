@@ -4,7 +4,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
@@ -26,7 +25,7 @@ func (r *Refusals) Add(env *ext.Env, name string, topic storage.Incarnation, why
 	if Of(t.Incarnation) != Of(topic) {
 		why = "the topic that has the name now was not restored from a backup of the deleted one"
 	}
-	now := clock.System().Now()
+	now := time.Now()
 	r.first.CompareAndSwap(nil, &now)
 
 	subject := problem.Subject{Node: env.Problems.Node(), Topic: name}

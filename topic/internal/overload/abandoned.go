@@ -5,8 +5,6 @@ import (
 	"errors"
 	"sync/atomic"
 	"time"
-
-	"github.com/stelelog/stele/internal/clock"
 )
 
 // Under overload, some calls are not shed, but abandoned: their callers give up. That happens to calls that pass no
@@ -38,7 +36,7 @@ func (m *Monitor) NoteAbandoned(what string, waited time.Duration) {
 	if waited < onset {
 		return
 	}
-	now := clock.System().Now()
+	now := time.Now()
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -70,7 +68,7 @@ func (m *Monitor) noteUnserved() {
 // When no call succeeds, only this tells overload from an outage.
 func (l *Limiter) NoteAvailable() {
 	if l != nil {
-		l.available.Store(clock.System().Now().UnixNano())
+		l.available.Store(time.Now().UnixNano())
 	}
 }
 

@@ -8,7 +8,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/wire"
@@ -97,7 +96,7 @@ func (l *Limiter) admit(ctx context.Context, topic string, closed <-chan struct{
 		return Ticket{}, nil
 	}
 
-	now := clock.System().Now()
+	now := time.Now()
 	timeout := timeoutOf(ctx, now)
 	c := l.classOf(timeout != noTimeout)
 
@@ -146,7 +145,7 @@ func (l *Limiter) Spares(ctx context.Context, part *Limiter) bool {
 	if !l.Limiting(timed) {
 		return false
 	}
-	now := clock.System().Now()
+	now := time.Now()
 
 	own := part.classOf(timed)
 	own.mu.Lock()
@@ -168,7 +167,7 @@ func (l *Limiter) NoteWaitIn(ctx context.Context, part *Limiter) {
 	if !l.Limiting(timed) || !part.Limiting(timed) {
 		return
 	}
-	now := clock.System().Now()
+	now := time.Now()
 
 	own := part.classOf(timed)
 	own.mu.Lock()
@@ -202,9 +201,9 @@ func (l *Limiter) wait(ctx context.Context, closed <-chan struct{}, c *class, w 
 	// A call that outlasts its wait cannot rely on other calls to end it.
 	var poll <-chan time.Time
 	if w.timeout > w.maxWait {
-		ticker := clock.System().NewTicker(onset)
+		ticker := time.NewTicker(onset)
 		defer ticker.Stop()
-		poll = ticker.C()
+		poll = ticker.C
 	}
 
 	for ctx.Err() == nil && l.life.Err() == nil && !notify.Closed(closed) {
@@ -221,7 +220,7 @@ func (l *Limiter) wait(ctx context.Context, closed <-chan struct{}, c *class, w 
 
 	// One sync of a busy disk can outlast a wait, so a success shortly before it counts too. An outage starts a limit
 	// only after more time than that.
-	recently := w.arrived.Add(-clock.System().Now().Sub(w.arrived))
+	recently := w.arrived.Add(-time.Since(w.arrived))
 
 	c.mu.Lock()
 	c.waiting.remove(w)
@@ -238,7 +237,7 @@ func (l *Limiter) wait(ctx context.Context, closed <-chan struct{}, c *class, w 
 		return Ticket{}, nil
 	case working:
 		err := &shedError{l.what, ctx.Err()}
-		l.monitor.noteShed(clock.System().Now(), err.Error())
+		l.monitor.noteShed(time.Now(), err.Error())
 		return Ticket{}, err
 	}
 
@@ -258,7 +257,7 @@ func (c *class) reconsider(w *waiter) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	now := clock.System().Now()
+	now := time.Now()
 	c.rule.relax(now)
 	c.admitWaitersLocked(now)
 
@@ -301,7 +300,7 @@ func (t Ticket) Stuck() { t.Done(errStuck) }
 // Done ends a call with its result. err may be shown to other callers, so it must not be the host's own error.
 func (t Ticket) Done(err error) {
 	if t.class != nil {
-		t.DoneAt(clock.System().Now(), err)
+		t.DoneAt(time.Now(), err)
 	}
 }
 

@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/clustertime"
@@ -103,7 +102,7 @@ func (p *Partition) RewindDue(provisional bool) ([]byte, error) {
 // that kept it from expiring more. The records from limit on stay, like held ones.
 func (p *Partition) ExpireDue(age time.Duration, limit storage.Offset) (entry []byte, err error) {
 	e := &p.expiry
-	mono := clock.System().Now()
+	mono := time.Now()
 
 	// Each expiry costs a log entry, so the longer the age, the more records expire together.
 	if mono.Sub(e.expired) < min(age/10, retention.Interval) {

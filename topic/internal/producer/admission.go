@@ -5,8 +5,8 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/overload"
 	"github.com/stelelog/stele/topic/internal/request"
@@ -99,7 +99,7 @@ func (p *Producer) finishAdmitted(a *admission, err error) {
 		err = partial.Err // other callers may see it, and none of their records was appended
 	}
 
-	now := clock.System().Now()
+	now := time.Now()
 	a.partition.DoneAt(now, err)
 
 	// An overloaded cluster still acknowledges batches. Without that, the fault may be of this partition alone.

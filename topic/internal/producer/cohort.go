@@ -5,7 +5,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/record"
@@ -22,8 +21,8 @@ const maxRejoin = 2 * time.Millisecond
 // back cost only their scheduling.
 type cohort struct {
 	queue *queue
-	away  atomic.Int32  // rises only under the queue's lock
-	timer clock.Stopper // under the queue's lock; runs while calls are delayed
+	away  atomic.Int32 // rises only under the queue's lock
+	timer *time.Timer  // under the queue's lock; runs while calls are delayed
 }
 
 // gatherLocked adds the blocking callers that are about to get their results to the cohort.
@@ -49,7 +48,7 @@ func (q *queue) awaitsCohortLocked() bool {
 		return false
 	}
 	if c.timer == nil {
-		c.timer = q.p.env.Clock.AfterFunc(maxRejoin, c.expire)
+		c.timer = time.AfterFunc(maxRejoin, c.expire)
 	}
 	return true
 }

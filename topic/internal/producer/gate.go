@@ -4,8 +4,6 @@ import (
 	"runtime"
 	"sync"
 	"time"
-
-	"github.com/stelelog/stele/internal/clock"
 )
 
 const (
@@ -27,7 +25,7 @@ type gate struct {
 	flying  int    // batches in flight that were sent since epoch last advanced
 	epoch   uint64 // advances when the gate stops waiting for slow batches
 	held    []*queue
-	timer   clock.Stopper // runs while queues are held
+	timer   *time.Timer   // runs while queues are held
 	waited  time.Duration // when timer fires
 	opening bool
 }
@@ -58,7 +56,7 @@ func (g *gate) extendLocked() bool {
 	rest := min(time.Duration(g.flying)*holdPerBatch, maxHold) - g.waited
 	if rest > 0 {
 		g.waited += rest
-		g.timer = g.p.env.Clock.AfterFunc(rest, g.expire)
+		g.timer = time.AfterFunc(rest, g.expire)
 	}
 	return rest > 0
 }

@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/metastore"
@@ -101,20 +102,20 @@ func (p *Producer) identify() {
 		}
 
 		p.expireWaiting(err)
-		b.Wait(p.lifetime, p.env.Clock, nil)
+		b.Wait(p.lifetime, nil)
 	}
 }
 
 // awaitTurn waits until no other local producer of p's name is requesting an epoch, and acquires
 // p.name.turn. It reports false if the producer is closed first.
 func (p *Producer) awaitTurn() bool {
-	ticker := p.env.Clock.NewTicker(backoff.MaxRequest)
+	ticker := time.NewTicker(backoff.MaxRequest)
 	defer ticker.Stop()
 	for {
 		select {
 		case p.name.turn <- struct{}{}:
 			return true
-		case <-ticker.C():
+		case <-ticker.C:
 			p.expireWaiting(errors.New("another producer of this name is waiting for an epoch"))
 		case <-p.lifetime.Done():
 			return false

@@ -8,7 +8,6 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/labeled"
 	"github.com/stelelog/stele/internal/problem"
 )
@@ -42,7 +41,7 @@ func (pool *Pool) reportLoss(message, topic string, n int, cause error, fields .
 	env := &pool.env
 	env.Stats.Lost.Add(uint64(n))
 
-	total, due := pool.losses.Get(labeled.Key{Topic: topic}).add(uint64(n), clock.System().Now())
+	total, due := pool.losses.Get(labeled.Key{Topic: topic}).add(uint64(n), time.Now())
 	if !due {
 		return
 	}

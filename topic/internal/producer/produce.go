@@ -149,7 +149,7 @@ func (p *Producer) ProduceIf(ctx context.Context, tp record.TopicPartition, next
 // awaitClauses waits up to CallTimeout for the cluster version that optional header fields of
 // batches need, which a new cluster reaches shortly after it starts.
 func (p *Producer) awaitClauses(ctx context.Context) error {
-	limit, cancel := clock.WithTimeout(p.lifetime, p.env.Clock, p.env.CallTimeout)
+	limit, cancel := clock.CancelAfter(p.lifetime, p.env.CallTimeout)
 	defer cancel()
 	for {
 		_, changed := p.env.Meta.Watch()
@@ -295,7 +295,7 @@ func (p *Producer) choose(v *topicView, key []byte) *queue {
 	}
 	s := v.sticky
 	q := p.queueFor(v, s.current.Load()%n)
-	if s.stays(q.waiting.Load(), q.limit(), p.env.Clock) && !q.leaderless() {
+	if s.stays(q.waiting.Load(), q.limit()) && !q.leaderless() {
 		return q
 	}
 	for range n {

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/backoff"
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/internal/since"
@@ -96,12 +95,12 @@ func (q *queue) callLeader(values context.Context, to Target, req []byte, timeou
 // watchLeader cancels an attempt when the local replica sees another leader or term or, if
 // there is no local replica, after timeout.
 func (q *queue) watchLeader(ctx context.Context, giveUp context.CancelCauseFunc, to Target, timeout time.Duration) {
-	timer := q.p.env.Clock.NewTimer(timeout)
+	timer := time.NewTimer(timeout)
 	defer timer.Stop()
 
 	for {
 		var changed <-chan struct{}
-		expired := timer.C()
+		expired := timer.C
 		if r := q.p.env.Router.Informed(q.Address); r != nil {
 			changed = r.Changed.Wait()
 			expired = nil
@@ -277,7 +276,7 @@ type exchange struct {
 	mu      sync.Mutex
 	began   time.Time
 	open    int // attempts not finished
-	timer   clock.Stopper
+	timer   *time.Timer
 	suspect *attempt // the attempt that at the last check had timed out or lost its leader
 }
 
@@ -348,7 +347,7 @@ func (x *exchange) begin() (context.Context, []byte) {
 	if !p.cfg.Anonymous { // an anonymous producer cannot resend, so it waits for the response
 		x.mu.Lock()
 		x.began = env.Clock.Now()
-		x.timer = env.Clock.AfterFunc(watchInterval, x.watchSoon)
+		x.timer = time.AfterFunc(watchInterval, x.watchSoon)
 		x.mu.Unlock()
 	}
 	return ctx, x.encode()
@@ -458,7 +457,7 @@ func (x *exchange) watch() {
 			x.suspect = a
 		}
 	}
-	x.timer = x.link.p.env.Clock.AfterFunc(watchInterval, x.watchSoon)
+	x.timer = time.AfterFunc(watchInterval, x.watchSoon)
 }
 
 // staleLocked returns why an attempt should be sent elsewhere, or nil.

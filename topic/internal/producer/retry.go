@@ -151,7 +151,7 @@ func (q *queue) backOff(d time.Duration, tried Target) {
 			return
 		}
 	}
-	_ = clock.Sleep(q.p.lifetime, q.p.env.Clock, d, changed)
+	_ = clock.Sleep(q.p.lifetime, d, changed)
 }
 
 // settleLocked does the work that needs that no batch is in flight: it expires calls and renumbers

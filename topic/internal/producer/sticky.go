@@ -3,8 +3,6 @@ package producer
 import (
 	"sync/atomic"
 	"time"
-
-	"github.com/stelelog/stele/internal/clock"
 )
 
 const (
@@ -28,11 +26,11 @@ type sticky struct {
 
 // stays reports whether the next record joins the bytes that wait for the current partition,
 // whose batches hold up to limit bytes.
-func (s *sticky) stays(waiting int64, limit int, c clock.Clock) bool {
+func (s *sticky) stays(waiting int64, limit int) bool {
 	if waiting < stickyBytes {
 		return waiting > 0
 	}
-	now := c.Now().UnixNano()
+	now := time.Now().UnixNano()
 	if time.Duration(now-s.last.Swap(now)).Abs() >= sustainedAfter {
 		s.first.Store(now)
 	}

@@ -6,7 +6,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 )
 
@@ -15,13 +14,13 @@ func TestOnlySustainedLoadStaysLonger(t *testing.T) {
 		var s sticky
 		// fill returns the KiB that go to one partition.
 		fill := func(limit int) (kib int64) {
-			for kib = 1; s.stays(kib<<10, limit, clock.System()); {
+			for kib = 1; s.stays(kib<<10, limit); {
 				kib++
 			}
 			return kib
 		}
-		pass := func(d time.Duration) { <-clock.System().NewTimer(d).C() }
-		require.False(t, s.stays(0, 1<<20, clock.System()), "each batch goes to the next partition")
+		pass := func(d time.Duration) { <-time.After(d) }
+		require.False(t, s.stays(0, 1<<20), "each batch goes to the next partition")
 		for range 5 {
 			require.EqualValues(t, 16, fill(1<<20))
 			pass(sustainedAfter / 5)

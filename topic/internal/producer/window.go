@@ -6,7 +6,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/topic/internal/overload"
 )
@@ -115,7 +114,7 @@ func (w *window) enter(q *queue, least, most int, hasTurn bool) *flight {
 	f := &flight{
 		window: w,
 		passed: passes,
-		sent:   clock.System().Now(),
+		sent:   time.Now(),
 	}
 	switch {
 	case passes:
@@ -149,7 +148,7 @@ func (f *flight) leave(succeeded bool) {
 
 	// The latency of an overtaken batch is that of its partition, and a failure may not have waited for the disk.
 	if succeeded && f.place != nil {
-		w.learnLocked(f, clock.System().Now())
+		w.learnLocked(f, time.Now())
 	}
 	w.dropLocked(f)
 	w.resumeLocked()
@@ -161,7 +160,7 @@ func (f *flight) heldBySilence() []*queue {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
-	now := clock.System().Now()
+	now := time.Now()
 	switch {
 	case now.Sub(f.sent) < FirstAttempt: // it has not timed out
 		return nil
@@ -221,7 +220,7 @@ func (w *window) resumeLocked() {
 		w.serving = w.p.spawn(w.serve)
 	case !w.ticking && w.p.lifetime.Err() == nil:
 		w.ticking = true
-		clock.System().AfterFunc(silentAfter, w.tick)
+		time.AfterFunc(silentAfter, w.tick)
 	}
 }
 
@@ -231,7 +230,7 @@ func (w *window) tick() {
 	defer w.mu.Unlock()
 
 	w.ticking = false
-	if clock.System().Now().Sub(w.acked) >= silentAfter+2*w.limit.Shortest {
+	if time.Since(w.acked) >= silentAfter+2*w.limit.Shortest {
 		w.probe = min(w.probe, 0) + w.limit.Bytes/32
 	}
 	w.resumeLocked()
@@ -246,7 +245,7 @@ func (w *window) serve() {
 		q := w.held[0]
 		w.held[0] = nil
 		w.held = w.held[1:]
-		silence := clock.System().Now().Sub(w.acked)
+		silence := time.Since(w.acked)
 
 		w.mu.Unlock()
 		q.takeTurn(w, silence)

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/backoff"
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/ext"
@@ -18,7 +17,6 @@ import (
 // A Retrier repeats the attempts of a request. Each attempt chooses its own node. One that chooses
 // a node known to be silent fails unsent, and the next follows without a delay.
 type Retrier struct {
-	Clock clock.Clock
 	// Again reports whether an error calls for another attempt, as Transient and NoEffect do.
 	Again func(error) bool
 	// Writes reports that the request changes something. No error then hides that an attempt may have had effect.
@@ -52,7 +50,7 @@ func Never(error) bool { return false }
 // error has the outcome Unknown if any attempt had, and otherwise Retry.
 func (r Retrier) Do(ctx context.Context, attempt func() error) error {
 	var (
-		began  = clock.System().Now()
+		began  = time.Now()
 		mark   = raftlog.Retry
 		pause  backoff.Request
 		reason error
@@ -86,10 +84,10 @@ func (r Retrier) Do(ctx context.Context, attempt func() error) error {
 		case !again && !Transient(err):
 			return err
 		case end != nil:
-		case !again, !patient && r.Patience > 0 && clock.System().Now().Sub(began) >= r.Patience:
+		case !again, !patient && r.Patience > 0 && time.Since(began) >= r.Patience:
 			return mark(err)
 		default:
-			pause.WaitAfter(ctx, r.Clock, err)
+			pause.WaitAfter(ctx, err)
 			end = r.ended(ctx)
 		}
 
@@ -108,7 +106,7 @@ func (r Retrier) ended(ctx context.Context) error {
 	switch {
 	case r.Life != nil && r.Life.Err() != nil:
 		return ext.Ended(r.Life)
-	case context.Cause(ctx) == context.DeadlineExceeded: // also of clock.WithTimeout
+	case context.Cause(ctx) == context.DeadlineExceeded: // also of clock.CancelAfter
 		return context.DeadlineExceeded
 	}
 	return ctx.Err()

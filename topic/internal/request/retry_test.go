@@ -9,7 +9,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/backoff"
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/record"
@@ -55,7 +54,7 @@ func TestRetrier(t *testing.T) {
 				ctx = t.Context()
 			}
 			began, n := time.Now(), -1
-			err := Retrier{Clock: clock.System(), Again: tc.again, Life: lifetime, Patience: 100 * ms}.Do(ctx, func() error {
+			err := Retrier{Again: tc.again, Life: lifetime, Patience: 100 * ms}.Do(ctx, func() error {
 				switch n = min(n+1, len(tc.attempts)-1); tc.attempts[n] {
 				case hangs:
 					<-ctx.Done()

@@ -8,7 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
 )
@@ -61,7 +60,7 @@ func (c *Cluster) loses() bool {
 
 // Send implements raftlog.Sender.
 func (n *Node) Send(to raftlog.NodeID, _ uint8, frame []byte) {
-	clock.System().AfterFunc(time.Millisecond, func() {
+	time.AfterFunc(time.Millisecond, func() {
 		target := n.Cluster.Node(to)
 		if target != nil && n.Cluster.Node(n.ID) == n && n.Cluster.connected(n.ID, to) && !n.Cluster.mutes(n.ID, to) {
 			target.Host.HandleFrame(n.ID, frame)
@@ -116,10 +115,10 @@ func (n *Node) Call(ctx context.Context, to raftlog.NodeID, method string, reque
 
 // networkDelay waits for one network hop.
 func networkDelay(ctx context.Context) {
-	timer := clock.System().NewTimer(time.Millisecond)
+	timer := time.NewTimer(time.Millisecond)
 	defer timer.Stop()
 	select {
-	case <-timer.C():
+	case <-timer.C:
 	case <-ctx.Done():
 	}
 }

@@ -95,7 +95,6 @@ type Sender struct {
 	// Demand is for the sources of streams to consult.
 	Demand Demand
 
-	clock   clock.Clock
 	timeout time.Duration
 	reads   chan struct{}
 
@@ -106,9 +105,8 @@ type Sender struct {
 }
 
 // New returns a Sender whose attempts last at most timeout.
-func New(c clock.Clock, timeout time.Duration) *Sender {
+func New(timeout time.Duration) *Sender {
 	return &Sender{
-		clock:   c,
 		timeout: timeout,
 		reads:   make(chan struct{}, maxReads),
 		limit:   8 << 20,
@@ -161,10 +159,10 @@ func (s *Sender) Run(ctx context.Context, stream Stream) {
 				failing.Fail(stream.Subject, fmt.Errorf("%s: %w", stream.What, err))
 			}
 
-			if failures = min(failures+1, warnAfter); failures == warnAfter && b.warningDue(clock.System().Now()) {
+			if failures = min(failures+1, warnAfter); failures == warnAfter && b.warningDue(time.Now()) {
 				stream.Logger.Warn("cannot deliver records; retrying", zap.String("destination", stream.Topic), zap.Error(err))
 			}
-			_ = clock.Sleep(ctx, s.clock, backoff.Nth(failures, minPause, maxPause), nil) // the loop checks ctx
+			_ = clock.Sleep(ctx, backoff.Nth(failures, minPause, maxPause), nil) // the loop checks ctx
 		case r.Send == nil && r.Wait == nil:
 			return
 		default:
@@ -195,7 +193,7 @@ func (s *Sender) attempt(ctx context.Context, b *budget, source Source, size *ov
 		if s.reserve(need) {
 			if g.resize(need) {
 				defer s.unreserve(need)
-				defer s.clock.AfterFunc(s.timeout/10, g.release).Stop()
+				defer time.AfterFunc(s.timeout/10, g.release).Stop()
 				break
 			}
 			s.unreserve(need)
@@ -217,15 +215,15 @@ func (s *Sender) attempt(ctx context.Context, b *budget, source Source, size *ov
 		g.release()
 	}
 
-	ctx, cancel := clock.WithTimeout(ctx, s.clock, s.timeout)
+	ctx, cancel := clock.CancelAfter(ctx, s.timeout)
 	defer cancel()
 
-	began := clock.System().Now()
+	began := time.Now()
 	if err := r.Send(ctx); err != nil || r.Bytes == 0 {
 		return r, err
 	}
 
-	now := clock.System().Now()
+	now := time.Now()
 	size.Observe(overload.Sample{
 		Size: float64(r.Bytes),
 		Load: float64(r.Bytes),

@@ -57,12 +57,12 @@ func (g *gauge) add(n int) {
 func (g *gauge) send(ctx context.Context) error {
 	g.add(1)
 	defer g.add(-1)
-	return clock.Sleep(ctx, clock.System(), g.delay, nil)
+	return clock.Sleep(ctx, g.delay, nil)
 }
 
 func TestUnresponsiveDestination(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
-		s, stuck := New(clock.System(), timeout), &gauge{delay: time.Hour}
+		s, stuck := New(timeout), &gauge{delay: time.Hour}
 		s.SetBudget(4 << 20)
 		core, logs := observer.New(zap.WarnLevel)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -99,7 +99,7 @@ func TestUnresponsiveDestination(t *testing.T) {
 func TestManyUnresponsiveTopics(t *testing.T) {
 	const topics, budget = 30, 4
 	virtual.Test(t, func(t *testing.T) {
-		s, stuck := New(clock.System(), timeout), &gauge{delay: time.Hour}
+		s, stuck := New(timeout), &gauge{delay: time.Hour}
 		s.SetBudget(budget << 20)
 		ctx, cancel := context.WithCancel(t.Context())
 		var streams sync.WaitGroup
@@ -123,7 +123,7 @@ func TestManyUnresponsiveTopics(t *testing.T) {
 
 func TestBudgetBoundsResponsiveDestination(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
-		s, g := New(clock.System(), timeout), &gauge{delay: 10 * time.Millisecond}
+		s, g := New(timeout), &gauge{delay: 10 * time.Millisecond}
 		s.SetBudget(4 << 20)
 		var streams sync.WaitGroup
 		for range 50 {
@@ -137,7 +137,7 @@ func TestBudgetBoundsResponsiveDestination(t *testing.T) {
 func TestGroupRunsAgainAfterALateWake(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		var opened, failures atomic.Uint64
-		g := Group[int]{Life: t.Context(), Sender: New(clock.System(), timeout), Go: func(f func()) bool { go f(); return true }}
+		g := Group[int]{Life: t.Context(), Sender: New(timeout), Go: func(f func()) bool { go f(); return true }}
 		g.Open = func(key int) Stream {
 			first := opened.Add(1) == 1
 			return Stream{Failures: &failures, Source: &batches{1, 1, func(context.Context) error {

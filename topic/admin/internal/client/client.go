@@ -146,7 +146,7 @@ func (c *Client) AnyNode(ctx context.Context, each time.Duration, f func(ctx con
 		}
 
 		c.http.CloseIdleConnections() // a load balancer may pick another node for a new one
-		if clock.Sleep(ctx, clock.System(), pause, nil) != nil {
+		if clock.Sleep(ctx, pause, nil) != nil {
 			return fmt.Errorf("tried until the timeout: %w", last)
 		}
 	}

@@ -167,7 +167,7 @@ func (m *Member) refresh() State {
 // Run follows the State until the node closes. It ends the hold for the whole cluster if the archive
 // is behind and this node's disk is nearly full, so that an outage of the store stops no writes.
 func (m *Member) Run() {
-	clock.Loop(m.Env.Life, m.Env.Clock, m.Env.Meta.CaughtUp(), func() clock.Wake {
+	clock.Loop(m.Env.Life, m.Env.Meta.CaughtUp(), func() clock.Wake {
 		if s := m.refresh(); m.Holds(s) && m.Behind(s) && m.shortOfSpace() {
 			m.release(s)
 		}
@@ -181,7 +181,7 @@ func (m *Member) shortOfSpace() bool {
 }
 
 func (m *Member) release(seen State) {
-	ctx, cancel := clock.WithTimeout(m.Env.Life, m.Env.Clock, refreshEvery)
+	ctx, cancel := clock.CancelAfter(m.Env.Life, refreshEvery)
 	defer cancel()
 	s, err := m.Update(ctx, func(s *State) error {
 		// If a point was written meanwhile, the archive is no longer behind.

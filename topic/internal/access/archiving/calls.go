@@ -108,7 +108,7 @@ func (m *Member) callEach(
 	timeout time.Duration,
 	requests map[storage.NodeID][]byte,
 ) (responses map[storage.NodeID][]byte, errs map[storage.NodeID]error) {
-	ctx, cancel := clock.WithTimeout(ctx, m.Env.Clock, timeout)
+	ctx, cancel := clock.CancelAfter(ctx, timeout)
 	defer cancel()
 
 	var calls sync.WaitGroup
@@ -166,7 +166,7 @@ func (m *Member) Serve(ctx context.Context, b []byte) ([]byte, error) {
 		return nil, nil
 	}
 
-	ctx, cancel := clock.WithTimeout(ctx, m.Env.Clock, LongPoll)
+	ctx, cancel := clock.CancelAfter(ctx, LongPoll)
 	defer cancel()
 	t, err := (*w).Await(ctx, r.ticket)
 	return t.append(nil), err

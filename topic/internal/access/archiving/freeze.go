@@ -59,7 +59,7 @@ func (m *Member) finalPoint(ctx context.Context, all stages, hasStopped func(sto
 	}()
 	m.Go(func() {
 		defer stop()
-		for clock.Sleep(renewing, m.Env.Clock, renewEvery, nil) == nil {
+		for clock.Sleep(renewing, renewEvery, nil) == nil {
 			m.freezeAll(renewing, all, nil)
 		}
 	})
@@ -88,7 +88,7 @@ func (m *Member) awaitPointOrFinal(ctx context.Context) (own bool, _ error) {
 
 	watching.Go(func() {
 		defer cancel()
-		for !m.freezer.isArchived() && clock.Sleep(ctx, m.Env.Clock, stagePoll, nil) == nil {
+		for !m.freezer.isArchived() && clock.Sleep(ctx, stagePoll, nil) == nil {
 		}
 	})
 
@@ -137,7 +137,7 @@ func (m *Member) serveFreeze(ctx context.Context, archived uint64) ([]byte, erro
 
 	// A point lacks a write that is committed only after its cut.
 	for !state.archived && m.Writing() {
-		if err := clock.Sleep(ctx, m.Env.Clock, idlePoll, nil); err != nil {
+		if err := clock.Sleep(ctx, idlePoll, nil); err != nil {
 			return nil, raftlog.Retry(err)
 		}
 	}
@@ -156,7 +156,7 @@ func (m *Member) freeze(archived uint64) freezeState {
 	}
 
 	f.state.archived = f.state.archived || f.state.id == archived
-	f.until = clock.System().Now().Add(freezeLease)
+	f.until = time.Now().Add(freezeLease)
 	return f.state
 }
 
@@ -171,12 +171,12 @@ func (m *Member) thawWhenDue() {
 		archived := f.state.archived
 		f.mu.Unlock()
 
-		if left := until.Sub(clock.System().Now()); left > 0 {
-			_ = clock.Sleep(life, m.Env.Clock, left, nil) // the loop checks life
+		if left := time.Until(until); left > 0 {
+			_ = clock.Sleep(life, left, nil) // the loop checks life
 			continue
 		}
 		if archived && m.noPointFollows() {
-			_ = clock.Sleep(life, m.Env.Clock, renewEvery, nil)
+			_ = clock.Sleep(life, renewEvery, nil)
 			continue
 		}
 
@@ -190,7 +190,7 @@ func (m *Member) thawWhenDue() {
 // noPointFollows reports whether all running members are stopping, and cannot write a point. Some of their
 // partitions may have a majority all the same.
 func (m *Member) noPointFollows() bool {
-	ctx, cancel := clock.WithTimeout(m.Env.Life, m.Env.Clock, pointTimeout)
+	ctx, cancel := clock.CancelAfter(m.Env.Life, pointTimeout)
 	defer cancel()
 
 	all := m.askStages(ctx, func(storage.NodeID) bool { return false })

@@ -4,7 +4,6 @@ import (
 	"context"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/storage"
 )
@@ -45,7 +44,7 @@ func Patience(ctx context.Context, limit time.Duration) time.Duration {
 	if !ok {
 		return limit
 	}
-	left := deadline.Sub(clock.System().Now())
+	left := time.Until(deadline)
 	if left < time.Second {
 		return 0
 	}

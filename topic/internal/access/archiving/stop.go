@@ -93,7 +93,7 @@ func (m *Member) AnnounceStop() { m.stage.CompareAndSwap(uint32(staying), uint32
 func (m *Member) LastPoint(ctx context.Context, step time.Duration, hasStopped func(storage.NodeID) bool) error {
 	m.AnnounceStop()
 	within := func(limit time.Duration, f func(context.Context) error) error {
-		ctx, cancel := clock.WithTimeout(ctx, m.Env.Clock, limit)
+		ctx, cancel := clock.CancelAfter(ctx, limit)
 		defer cancel()
 		return f(ctx)
 	}
@@ -113,7 +113,7 @@ func (m *Member) LastPoint(ctx context.Context, step time.Duration, hasStopped f
 	// A frozen cluster would refuse the jobs that Close returns, and each would lose an attempt. The other members
 	// wait for this, because the stage is not closing yet.
 	if !m.freezer.frozen.Load() {
-		recalling, cancel := clock.WithTimeout(ctx, m.Env.Clock, min(step, recallTimeout))
+		recalling, cancel := clock.CancelAfter(ctx, min(step, recallTimeout))
 		m.Recall(recalling)
 		cancel()
 	}
@@ -134,13 +134,13 @@ func (m *Member) LastPoint(ctx context.Context, step time.Duration, hasStopped f
 // awaitOthers reports whether a final point is needed. Before it says so, it gives the members that are stopping
 // some time to finish their own writes.
 func (m *Member) awaitOthers(ctx context.Context, patience time.Duration, hasStopped func(storage.NodeID) bool) (_ stages, final bool) {
-	giveUp := clock.System().Now().Add(patience)
+	giveUp := time.Now().Add(patience)
 	for {
 		all := m.askStages(ctx, hasStopped)
 		if !all.needFinalPoint(m.metadataVoters(), m.partitionVoters()) {
 			return all, false
 		}
-		if all.count(stopping) == 0 || clock.System().Now().After(giveUp) || clock.Sleep(ctx, m.Env.Clock, stagePoll, nil) != nil {
+		if all.count(stopping) == 0 || time.Now().After(giveUp) || clock.Sleep(ctx, stagePoll, nil) != nil {
 			return all, true
 		}
 	}

@@ -154,7 +154,7 @@ func (g *Gate) pause(backup uint64, d time.Duration) {
 		if g.until == nil {
 			g.until = map[uint64]time.Time{}
 		}
-		g.until[backup] = clock.System().Now().Add(d)
+		g.until[backup] = time.Now().Add(d)
 	}
 	g.changed.Broadcast()
 }
@@ -164,7 +164,7 @@ func (g *Gate) remaining() (longest time.Duration, changed <-chan struct{}) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for backup, until := range g.until {
-		left := until.Sub(clock.System().Now())
+		left := time.Until(until)
 		longest = max(longest, left)
 		if left <= 0 {
 			delete(g.until, backup)
@@ -177,13 +177,13 @@ func (g *Gate) remaining() (longest time.Duration, changed <-chan struct{}) {
 }
 
 // Wait returns once the gate is open.
-func (g *Gate) Wait(ctx context.Context, c clock.Clock) error {
+func (g *Gate) Wait(ctx context.Context) error {
 	for {
 		left, changed := g.remaining()
 		if left == 0 {
 			return nil
 		}
-		if err := clock.Sleep(ctx, c, left, changed); err != nil {
+		if err := clock.Sleep(ctx, left, changed); err != nil {
 			return raftlog.Retry(err)
 		}
 	}

@@ -8,7 +8,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/internal/ext"
 )
@@ -48,7 +47,7 @@ func TestGateOpensByItself(t *testing.T) {
 		g.pause(2, MaxPause)
 		time.AfterFunc(time.Millisecond, func() { g.pause(2, 0) })
 		began := time.Now()
-		require.NoError(t, g.Wait(t.Context(), clock.System()))
+		require.NoError(t, g.Wait(t.Context()))
 		require.Equal(t, time.Second, time.Since(began))
 	})
 }

@@ -13,11 +13,11 @@ import (
 	"errors"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/backoff"
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
@@ -153,7 +153,7 @@ func (r *run) begin(ctx context.Context) (err error) {
 	r.fresh = r.From.IsOldest()
 	r.at.Offset = max(r.at.Offset, 0)
 
-	err = request.Retrier{Clock: r.source.Env().Clock, Again: request.Transient}.Do(ctx, func() (err error) {
+	err = request.Retrier{Again: request.Transient}.Do(ctx, func() (err error) {
 		r.at, err = Resume(ctx, r.source, r.Partition(), r.at)
 		return err
 	})
@@ -202,15 +202,15 @@ func (r *run) step(ctx context.Context) error {
 		return err
 	}
 
-	r.pause.Wait(ctx, r.source.Env().Clock, nil)
+	r.pause.Wait(ctx, nil)
 	return nil
 }
 
 func (r *run) read(ctx context.Context, node storage.NodeID, t *ticket) error {
 	from := r.at.Offset
-	began := clock.System().Now()
+	began := time.Now()
 	got, err := r.log.Read(ctx, node, r.at, max(min(t.size, r.limit), minRead))
-	r.noteRead(t.gate, len(got.Batches), clock.System().Now().Sub(began), err)
+	r.noteRead(t.gate, len(got.Batches), time.Since(began), err)
 
 	// A stream that began at the oldest record has missed nothing, so it reports no skip.
 	if out, ok := errors.AsType[*topic.OutOfRangeError](err); ok && out.Start > from && (r.fresh || r.SkipRemoved) {

@@ -11,7 +11,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/testkit/testmain"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
@@ -216,7 +215,7 @@ func TestGatherOvertakesCallsThatHang(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		var calls atomic.Int64
 		began := time.Now()
-		fetch.Gather(clock.System(), 500, func(int) { time.Sleep(time.Minute); calls.Add(1) })
+		fetch.Gather(500, func(int) { time.Sleep(time.Minute); calls.Add(1) })
 		require.EqualValues(t, 500, calls.Load())
 		require.Less(t, time.Since(began), time.Minute+time.Second)
 	})

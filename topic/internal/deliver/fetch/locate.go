@@ -9,7 +9,6 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/access/tap"
@@ -36,13 +35,13 @@ func Each(ctx context.Context, n int, f func(ctx context.Context, i int) error) 
 
 // Gather is like Each for calls that may wait out a timeout, such as those to
 // unavailable partitions. They do not hold up the others.
-func Gather(clk clock.Clock, n int, f func(i int)) {
+func Gather(n int, f func(i int)) {
 	var calls sync.WaitGroup
 	slots := make(chan struct{}, parallel)
 	for i := range n {
 		slots <- struct{}{}
 		calls.Go(func() {
-			stalled := clk.AfterFunc(stalledAfter, func() { <-slots })
+			stalled := time.AfterFunc(stalledAfter, func() { <-slots })
 			f(i)
 			if stalled.Stop() {
 				<-slots

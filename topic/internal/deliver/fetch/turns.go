@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
@@ -57,7 +56,7 @@ type turn struct {
 	overtime       int // bytes delivered before the turn was extended for lack of memory
 }
 
-func (t *turn) late() bool { return clock.System().Now().Sub(t.began) >= turnTime }
+func (t *turn) late() bool { return time.Since(t.began) >= turnTime }
 
 func (t *turn) over(maxRecords int) bool {
 	const sample = 16 // reading the clock costs as much as decoding a record
@@ -131,7 +130,7 @@ func (f *Fetcher) rotate() *partitionBuffer {
 		pb.walker.reset(pb.chunks[0])
 	}
 
-	f.turn = turn{began: clock.System().Now()}
+	f.turn = turn{began: time.Now()}
 	notify.Wake(pb.wake)
 	f.room.Broadcast()
 	return pb
@@ -145,7 +144,7 @@ func (f *Fetcher) yieldLocked(pb *partitionBuffer) bool {
 	unpacked := pb.walker.unpacked()
 	switch {
 	case len(f.mu.line) == 0: // no other partition waits
-		f.turn = turn{began: clock.System().Now()}
+		f.turn = turn{began: time.Now()}
 		return false
 	case f.mu.bytes+unpacked-pb.unpacked <= f.budget(): // the rest fits the budget
 		f.resizeLocked(pb, unpacked-pb.unpacked)

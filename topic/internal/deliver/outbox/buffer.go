@@ -90,7 +90,7 @@ func (r *Router) Confirm(ctx context.Context, targets, tolerated []ext.Partition
 		topics[i] = to.Incarnation
 	}
 
-	retrier := request.Retrier{Clock: r.env.Clock, Again: request.Always, Life: r.env.Life}
+	retrier := request.Retrier{Again: request.Always, Life: r.env.Life}
 	if err := retrier.Do(ctx, func() error { return r.env.Meta.TopicBarrier(ctx, topics...) }); err != nil {
 		return err
 	}

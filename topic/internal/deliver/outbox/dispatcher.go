@@ -9,7 +9,6 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/ext"
@@ -78,7 +77,7 @@ type target struct {
 }
 
 func (t target) Next(maxBytes int) (r send.Request, err error) {
-	began := clock.System().Now()
+	began := time.Now()
 	stream, items, err := t.Store.Oldest(t.to, maxBytes)
 	if err != nil || len(items) == 0 {
 		return r, err
@@ -98,7 +97,7 @@ func (t target) Next(maxBytes int) (r send.Request, err error) {
 			if t.Host.Env().Sender.Demand.Has(t.topic) {
 				return
 			}
-			t.Waiters.Linger(ctx, t.Host.Env().Clock, t.Counters.pace.linger(began, clock.System().Now(), t.Counters.Delivered.Load()))
+			t.Waiters.Linger(ctx, t.Counters.pace.linger(began, time.Now(), t.Counters.Delivered.Load()))
 		}
 	}
 	return r, nil

@@ -26,9 +26,9 @@ func (w *Waiters) Add() {
 func (w *Waiters) Done() { w.n.Add(-1) }
 
 // Linger sleeps for d, or until there is a waiter or ctx ends.
-func (w *Waiters) Linger(ctx context.Context, c clock.Clock, d time.Duration) {
+func (w *Waiters) Linger(ctx context.Context, d time.Duration) {
 	arrived := w.arrived.Wait()
 	if w.n.Load() == 0 {
-		_ = clock.Sleep(ctx, c, d, arrived)
+		_ = clock.Sleep(ctx, d, arrived)
 	}
 }

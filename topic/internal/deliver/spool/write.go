@@ -52,7 +52,7 @@ func (s *Spool) Run(ctx context.Context) {
 	clean := func() {
 		if err := s.clean(); err != nil {
 			unremoved.Fail(problem.Subject{}, err)
-			retry = s.cfg.Clock.NewTimer(cleanRetry).C()
+			retry = time.After(cleanRetry)
 		} else {
 			unremoved.End()
 			retry = nil
@@ -64,7 +64,7 @@ func (s *Spool) Run(ctx context.Context) {
 		var pacing sync.WaitGroup
 		defer pacing.Wait()
 		pacing.Go(func() {
-			for pause := time.Minute; clock.Sleep(ctx, s.cfg.Clock, pause, nil) == nil; pause = s.cfg.ErasureStep {
+			for pause := time.Minute; clock.Sleep(ctx, pause, nil) == nil; pause = s.cfg.ErasureStep {
 				notify.Wake(erase)
 			}
 		})
@@ -91,7 +91,7 @@ func (s *Spool) Run(ctx context.Context) {
 			case <-settled:
 			case <-ctx.Done():
 			}
-		} else if writes || clock.Sleep(ctx, s.cfg.Clock, progressDelay, appended) == nil {
+		} else if writes || clock.Sleep(ctx, progressDelay, appended) == nil {
 			s.flush()
 			clean()
 		}

@@ -68,7 +68,7 @@ func (w *Worker) Run() {
 				pause = min(pause, again)
 			}
 		}
-		_ = clock.Sleep(w.Env.Life, w.Env.Clock, max(pause, minPause), woken)
+		_ = clock.Sleep(w.Env.Life, max(pause, minPause), woken)
 	}
 }
 
@@ -93,7 +93,7 @@ func (w *Worker) compact(p Partition) (again time.Duration, err error) {
 		return checkEvery, nil
 	}
 
-	now := clock.System().Now()
+	now := time.Now()
 	if p.waitingFor != pass.Begin {
 		p.waitingFor = pass.Begin
 		p.waitingSince = now

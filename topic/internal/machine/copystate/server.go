@@ -107,7 +107,7 @@ func (s *server) deleted(source storage.Incarnation) bool {
 // refuse them, when none of their batches is in flight any more.
 func (s *server) Run(ctx context.Context) {
 	var deleted []storage.Incarnation
-	for clock.Sleep(ctx, s.env.Clock, closeEvery, nil) == nil {
+	for clock.Sleep(ctx, closeEvery, nil) == nil {
 		for _, source := range deleted {
 			_, _ = s.leader.Propose(ctx, append([]byte{version}, source[:]...)) // found again if it fails
 		}

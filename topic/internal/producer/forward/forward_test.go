@@ -10,7 +10,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -87,7 +86,7 @@ func FuzzFormat(f *testing.F) {
 // newServer commits the first batch of each request and hands out the second.
 func newServer() (*Server, chan Reporter) {
 	slow := make(chan Reporter, 8)
-	return &Server{Clock: clock.System(), Keep: time.Second, Submit: func(_ context.Context, _ Batch, to Reporter) {
+	return &Server{Keep: time.Second, Submit: func(_ context.Context, _ Batch, to Reporter) {
 		if to.index == 0 {
 			to.Report(Result{Base: 5})
 		} else {
@@ -121,7 +120,7 @@ func TestOutputsAreBoundedAndNeverCollected(t *testing.T) {
 		large := make([]byte, maxOutputBytes/4)
 		applied := Result{State: Applied, Base: 5, Outputs: [][]byte{large, large}}
 		var slow Reporter
-		s := &Server{Clock: clock.System(), Keep: time.Second, Submit: func(_ context.Context, _ Batch, to Reporter) {
+		s := &Server{Keep: time.Second, Submit: func(_ context.Context, _ Batch, to Reporter) {
 			if slow = to; to.index < 2 {
 				to.Report(applied)
 			}

@@ -8,7 +8,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -28,7 +27,6 @@ var errForgotten = raftlog.Unknown(errors.New("topic: the results of the forward
 // Server handles forward and collect calls. It is safe for concurrent use once its
 // exported fields are set.
 type Server struct {
-	Clock clock.Clock
 	// Keep is how long results wait to be collected.
 	Keep time.Duration
 	// Done is closed when the node stops.
@@ -55,7 +53,7 @@ type job struct {
 	reportSyncs bool
 	wantOutputs bool
 	wake        chan struct{} // receives at the first result and when all are in
-	expiry      clock.Stopper // runs while the job awaits a collect call; guarded by Server.mu
+	expiry      *time.Timer   // runs while the job awaits a collect call; guarded by Server.mu
 
 	mu      sync.Mutex
 	results []Result // not yet returned
@@ -144,12 +142,12 @@ func (s *Server) awaitSubmitted(id uint64) {
 	if id == 0 || s.slot(id).Load() == id {
 		return
 	}
-	timer := s.Clock.NewTimer(maxReorder)
+	timer := time.NewTimer(maxReorder)
 	defer timer.Stop()
 	for next := s.submitted.Wait(); s.slot(id).Load() != id; next = s.submitted.Wait() {
 		select {
 		case <-next:
-		case <-timer.C():
+		case <-timer.C:
 			return
 		}
 	}
@@ -179,9 +177,9 @@ func (s *Server) awaitResults(ctx context.Context, j *job) error {
 			return nil
 		}
 		if ready > 0 && lingered == nil {
-			timer := s.Clock.NewTimer(linger)
+			timer := time.NewTimer(linger)
 			defer timer.Stop()
-			lingered = timer.C()
+			lingered = timer.C
 		}
 
 		select {
@@ -229,7 +227,7 @@ func (s *Server) park(j *job) {
 		s.parked = map[key]*job{}
 	}
 	s.parked[j.key] = j
-	j.expiry = s.Clock.AfterFunc(s.Keep, func() { s.unpark(j.key) })
+	j.expiry = time.AfterFunc(s.Keep, func() { s.unpark(j.key) })
 }
 
 func (s *Server) unpark(k key) *job {

@@ -15,8 +15,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"github.com/stelelog/stele/internal/clock"
 )
 
 const (
@@ -108,11 +106,11 @@ func (g *Batcher[T]) get(ctx context.Context, key string, unbatched int64) (T, e
 
 // readAlone reads one key in a request of its own.
 func (g *Batcher[T]) readAlone(ctx context.Context, key string) (T, error) {
-	began := clock.System().Now()
+	began := time.Now()
 	item, err := g.readOne(ctx, key)
 
 	// A batch would be just as slow, and time out.
-	if clock.System().Now().Sub(began) >= batchTimeout {
+	if time.Since(began) >= batchTimeout {
 		g.pause(batchPause)
 	}
 	return item, err
@@ -120,7 +118,7 @@ func (g *Batcher[T]) readAlone(ctx context.Context, key string) (T, error) {
 
 // pause stops batching for at least d.
 func (g *Batcher[T]) pause(d time.Duration) {
-	until := clock.System().Now().Add(d)
+	until := time.Now().Add(d)
 
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -131,7 +129,7 @@ func (g *Batcher[T]) pause(d time.Duration) {
 
 // join adds a key to the open batch, and returns its index there. It returns nil if the call is not to be batched.
 func (g *Batcher[T]) join(ctx context.Context, key string) (*batch[T], int) {
-	now := clock.System().Now()
+	now := time.Now()
 	if deadline, ok := ctx.Deadline(); ok && deadline.Sub(now) < 2*batchTimeout {
 		return nil, 0 // a failed batch must leave the call half of its time
 	}
@@ -166,8 +164,8 @@ func (g *Batcher[T]) send(b *batch[T]) {
 	}
 
 	// The timeout is not a deadline, because a read with a short deadline is soon sent to other replicas too.
-	began := clock.System().Now()
-	timeout := clock.System().AfterFunc(batchTimeout, func() {
+	began := time.Now()
+	timeout := time.AfterFunc(batchTimeout, func() {
 		g.pause(batchPause)
 		b.end()
 	})
@@ -179,6 +177,6 @@ func (g *Batcher[T]) send(b *batch[T]) {
 	case err == nil && len(items) == len(b.keys):
 		b.items.Store(&items)
 	case b.ctx.Err() == nil: // a caller that has left says nothing about the next batch
-		g.pause(pauseRatio * clock.System().Now().Sub(began))
+		g.pause(pauseRatio * time.Since(began))
 	}
 }

@@ -67,7 +67,7 @@ func (t *change) age(b *pebblestore.Batch, seen int64) (Status, error) {
 func (s *store) ageHistory(ctx context.Context) {
 	rsm.ErasurePolls(ctx, &s.env.Env, func() {
 		// Followers wait, so that usually only the leader proposes.
-		if clock.Sleep(ctx, s.env.Clock, s.env.Standby(), nil) != nil {
+		if clock.Sleep(ctx, s.env.Standby(), nil) != nil {
 			return
 		}
 

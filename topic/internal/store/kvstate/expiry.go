@@ -82,12 +82,12 @@ func (s *store) Run(ctx context.Context) {
 				extra = int(min(s.ttlWrites.Load()/writesPerExpiry, maxExtraExpiries))
 			} else {
 				extra = 0
-				_ = clock.Sleep(ctx, s.env.Clock, expiryPause, nil)
+				_ = clock.Sleep(ctx, expiryPause, nil)
 			}
 		case known && late < 0:
-			_ = clock.Sleep(ctx, s.env.Clock, min(-late, wait), s.expiryWake)
+			_ = clock.Sleep(ctx, min(-late, wait), s.expiryWake)
 		default:
-			_ = clock.Sleep(ctx, s.env.Clock, expiryPause, nil)
+			_ = clock.Sleep(ctx, expiryPause, nil)
 		}
 	}
 }

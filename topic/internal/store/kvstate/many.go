@@ -6,7 +6,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/topic/internal/store/pebblestore"
 )
 
@@ -75,7 +74,7 @@ func readKeys(r *pebblestore.Reader, q Request) (Response, error) {
 
 	var m meta
 	var err error
-	budget := newKeyBudget(q, clock.System().Now())
+	budget := newKeyBudget(q, time.Now())
 	r.PeekAll(keys, func(i int, stored []byte) bool {
 		if i == len(sorted) {
 			m, err = decodeMeta(stored)
@@ -85,7 +84,7 @@ func readKeys(r *pebblestore.Reader, q Request) (Response, error) {
 
 		it := sorted[i]
 		*it, err = storedItem(it.Key, bytes.Clone(stored))
-		budget.spend(len(it.Value), clock.System().Now())
+		budget.spend(len(it.Value), time.Now())
 		return err == nil && !budget.exceeded()
 	})
 

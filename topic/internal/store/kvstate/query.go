@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/topic/internal/store/pebblestore"
@@ -146,7 +147,7 @@ func readHistory(r *pebblestore.Reader, q Request, t *traces) (Response, error) 
 // watch is like readHistory, but waits for a change of the requested keys. Nothing is kept for a
 // watcher between its requests.
 func (s *store) watch(ctx context.Context, q Request) (Response, error) {
-	timer := s.env.Clock.NewTimer(q.Wait)
+	timer := time.NewTimer(q.Wait)
 	defer timer.Stop()
 
 	for late := false; ; {
@@ -156,7 +157,7 @@ func (s *store) watch(ctx context.Context, q Request) (Response, error) {
 		if idle && !late {
 			select {
 			case <-w.woken:
-			case <-timer.C():
+			case <-timer.C:
 				late = true
 			case <-ctx.Done():
 				err = ctx.Err()

@@ -70,7 +70,7 @@ func (s *store) sleep(ctx context.Context, on subject, d time.Duration) error {
 	}
 	p.requests++
 	s.mu.Unlock()
-	err := clock.Sleep(ctx, monotonic, d, p.woken)
+	err := clock.Sleep(ctx, d, p.woken)
 	s.mu.Lock()
 	p.requests--
 	if p.requests == 0 && s.polls[on] == p {

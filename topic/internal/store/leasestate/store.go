@@ -31,10 +31,6 @@ const (
 	callTime = 2 * time.Second
 )
 
-// monotonic is the clock that times leases. The node's own clock is not used, because it may be
-// set.
-var monotonic = clock.System()
-
 // A store is the local replica of a set of leases.
 type store struct {
 	env   stores.Env
@@ -67,7 +63,7 @@ func (s *store) load(t table) {
 	s.table = t
 	s.timers = map[string]time.Time{}
 	s.calls = map[string]time.Time{}
-	s.ticked = monotonic.Now()
+	s.ticked = time.Now()
 	for name, l := range t.leases {
 		s.timers[name] = s.ticked.Add(l.TTL - l.age)
 	}
@@ -104,7 +100,7 @@ func (s *store) Apply(e rsm.Entry) ([]byte, error) {
 	call := s.table.callOf(c.Name)
 	r := s.table.apply(c, e.Epoch, e.Offset)
 
-	now := monotonic.Now()
+	now := time.Now()
 	if s.table.tick != tick {
 		s.ticked = now
 		for name, due := range s.timers {
@@ -206,9 +202,9 @@ func (s *store) Run(ctx context.Context) {
 		}
 		proposals.Wait()
 
-		_ = clock.Sleep(ctx, monotonic, scanPause, nil)
+		_ = clock.Sleep(ctx, scanPause, nil)
 		if wait > scanPause {
-			_ = clock.Sleep(ctx, monotonic, wait-scanPause, s.timed)
+			_ = clock.Sleep(ctx, wait-scanPause, s.timed)
 		}
 	}
 }
@@ -219,7 +215,7 @@ func (s *store) overdue(standby time.Duration) (expiries []Command, wait time.Du
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	now := monotonic.Now()
+	now := time.Now()
 	wait = MaxTTL
 	late := func(due time.Time) bool {
 		left := due.Sub(now)
@@ -249,7 +245,7 @@ func (s *store) tickDue(standby time.Duration) (tick []Command, wait time.Durati
 		if l.TTL <= shortTTL {
 			continue
 		}
-		passed := monotonic.Now().Sub(s.ticked)
+		passed := time.Since(s.ticked)
 		if passed < tickEvery+standby {
 			return nil, min(tickEvery+standby-passed, tickEvery)
 		}

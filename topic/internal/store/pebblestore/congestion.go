@@ -56,7 +56,7 @@ func (e *engine) congested() (bool, error) {
 
 		e.pacing.Lock()
 		defer e.pacing.Unlock()
-		ahead := e.pacing.mustWait(depth, progress{committed: e.committed.Load(), compacted: compactedBytes(m)}, clock.System().Now())
+		ahead := e.pacing.mustWait(depth, progress{committed: e.committed.Load(), compacted: compactedBytes(m)}, time.Now())
 		return ahead || flushIsBehind(m), nil
 	})
 }
@@ -78,7 +78,7 @@ func (e *engine) awaitRoom(size int) error {
 			e.unchecked.Store(0)
 			return err
 		}
-		if clock.Sleep(e.lifetime, clock.System(), roomPoll, e.guard.Failed()) != nil {
+		if clock.Sleep(e.lifetime, roomPoll, e.guard.Failed()) != nil {
 			return errClosed
 		}
 	}
@@ -136,7 +136,7 @@ func (e *engine) reportCongestion(problems *problem.List) {
 
 	// Under overload, each flush ends the congestion for a moment, so one good sample must not end the problem.
 	excess := 0 // of the samples with congestion over the others
-	for clock.Sleep(e.lifetime, clock.System(), congestionSample, nil) == nil {
+	for clock.Sleep(e.lifetime, congestionSample, nil) == nil {
 		// The time counts from before the check, which can itself wait for a disk that hangs.
 		tracker.Fail(problem.Subject{}, errCongested)
 

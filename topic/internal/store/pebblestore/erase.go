@@ -37,7 +37,7 @@ func (m *Memory) Erase(env ext.Env, fs storage.FS, dir string) {
 	late := env.Problems.Track(problem.ErasureLate)
 	defer late.End()
 
-	for pause := 30 * time.Second; clock.Sleep(env.Life, env.Clock, pause, nil) == nil; pause = time.Minute {
+	for pause := 30 * time.Second; clock.Sleep(env.Life, pause, nil) == nil; pause = time.Minute {
 		engines, err := m.acquireAll(env, fs, dir)
 		for _, e := range engines {
 			err = errors.Join(err, e.rewriteIfDue(env, late), m.release(e, env.Life.Err() != nil))
@@ -72,7 +72,7 @@ func (m *Memory) acquireAll(env ext.Env, fs storage.FS, dir string) (all []*engi
 
 // rewriteIfDue rewrites the database if the last rewrite began a step ago. It reports to late if it takes too long.
 func (e *engine) rewriteIfDue(env ext.Env, late *problem.Tracker) error {
-	began := clock.System().Now()
+	began := time.Now()
 	previous := e.rewritten()
 	if began.Sub(previous).Abs() < env.ErasureStep {
 		return nil
@@ -112,7 +112,7 @@ func reportAfter(env ext.Env, delay time.Duration, late *problem.Tracker) (stop 
 	ctx, cancel := context.WithCancel(env.Life)
 	var waiting sync.WaitGroup
 	waiting.Go(func() {
-		if clock.Sleep(ctx, env.Clock, delay, nil) == nil {
+		if clock.Sleep(ctx, delay, nil) == nil {
 			late.Fail(problem.Subject{}, errRewriteLate)
 		}
 	})

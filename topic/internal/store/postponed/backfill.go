@@ -72,7 +72,7 @@ func (s *store) commitLocked(position []byte, complete bool) error {
 
 // backfill completes the index, unless ctx ends first. An error stops the store.
 func (s *store) backfill(ctx context.Context) {
-	for next := tasksStart; !s.indexed.Load() && clock.Sleep(ctx, s.env.Clock, backfillPause, nil) == nil; {
+	for next := tasksStart; !s.indexed.Load() && clock.Sleep(ctx, backfillPause, nil) == nil; {
 		var err error
 		if next, err = s.backfillStep(next); err != nil {
 			s.env.Fail(err)

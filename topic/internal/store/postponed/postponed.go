@@ -189,7 +189,7 @@ func (s *store) Run(ctx context.Context) {
 	if !ok {
 		return
 	}
-	for clock.Sleep(ctx, s.env.Clock, checkOwner+s.env.Standby(), nil) == nil {
+	for clock.Sleep(ctx, checkOwner+s.env.Standby(), nil) == nil {
 		_ = s.env.Meta.CopyReplicas(ctx, s.env.Topic.Incarnation, owner) // repeated if it fails
 	}
 }

@@ -217,7 +217,7 @@ func (r *Replica[R]) applySome(ctx context.Context, c *cursor) (more bool, err e
 
 	r.state.Lock()
 	defer r.state.Unlock()
-	ctx, cancel := clock.WithTimeout(ctx, r.log.env.Clock, applyTurn)
+	ctx, cancel := clock.CancelAfter(ctx, applyTurn)
 	defer cancel()
 
 	readable := r.state.readable

@@ -14,7 +14,7 @@ import (
 // ErasurePolls calls check soon after a start and then several times per step of erasure, while the cluster's
 // version allows it, until ctx ends. It returns at once if erasure is off.
 func ErasurePolls(ctx context.Context, env *ext.Env, check func()) {
-	for pause := 30 * time.Second; env.ErasureStep > 0 && clock.Sleep(ctx, env.Clock, pause, nil) == nil; {
+	for pause := 30 * time.Second; env.ErasureStep > 0 && clock.Sleep(ctx, pause, nil) == nil; {
 		if env.Meta.ClusterVersion() >= since.Erasure {
 			check()
 		}

@@ -27,7 +27,7 @@ func (r *Replica[R]) holdLog(ctx context.Context, from storage.Offset, atOnce bo
 	l := r.log
 	lease := cut.Request{Backup: l.env.Rand(), Name: fmt.Sprint(cut.MachineLease, l.env.Node)}
 	send := func(ctx context.Context, op cut.Op) error {
-		ctx, cancel := clock.WithTimeout(ctx, l.env.Clock, l.env.CallTimeout)
+		ctx, cancel := clock.CancelAfter(ctx, l.env.CallTimeout)
 		defer cancel()
 		next, _ := r.applied()
 		lease.Op = op
@@ -36,10 +36,10 @@ func (r *Replica[R]) holdLog(ctx context.Context, from storage.Offset, atOnce bo
 		return err
 	}
 
-	ctx, release = clock.WithTimeout(ctx, l.env.Clock, maxHold)
+	ctx, release = clock.CancelAfter(ctx, maxHold)
 	var renewed time.Time // monotonic
 	renew := func() {
-		if now := clock.System().Now(); now.Sub(renewed) > hold.TTL/5 && send(ctx, cut.OpRenew) == nil {
+		if now := time.Now(); now.Sub(renewed) > hold.TTL/5 && send(ctx, cut.OpRenew) == nil {
 			renewed = now
 		}
 	}
@@ -49,7 +49,7 @@ func (r *Replica[R]) holdLog(ctx context.Context, from storage.Offset, atOnce bo
 
 	l.host.Go(func() {
 		defer release()
-		for end := storage.Offset(0); clock.Sleep(ctx, l.env.Clock, holdCheck, nil) == nil; {
+		for end := storage.Offset(0); clock.Sleep(ctx, holdCheck, nil) == nil; {
 			if next, serving := r.applied(); serving && next >= end {
 				break
 			}

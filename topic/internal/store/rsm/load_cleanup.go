@@ -42,7 +42,7 @@ func (r *Replica[R]) cleanUpLoads(ctx context.Context) {
 	var pause time.Duration // before the next attempt; 0 after a success
 	for {
 		if pause > 0 {
-			_ = clock.Sleep(ctx, r.log.env.Clock, pause, r.loadWake) // ctx is checked below
+			_ = clock.Sleep(ctx, pause, r.loadWake) // ctx is checked below
 		} else {
 			select {
 			case <-r.loadWake:

@@ -232,7 +232,7 @@ var errTrimmed = raftlog.Retry(errors.New("state: the log was trimmed"))
 
 // fetch waits for more records. Its errors are errTrimmed, final, or due to ctx.
 func (c *cursor) fetch(ctx context.Context) error {
-	for pause := new(backoff.Request); ; pause.Wait(ctx, c.env.Clock, nil) {
+	for pause := new(backoff.Request); ; pause.Wait(ctx, nil) {
 		node, err := c.log.Await(ctx, c.next)
 		if err != nil {
 			return err

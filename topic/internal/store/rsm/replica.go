@@ -202,7 +202,7 @@ func (r *Replica[R]) Err() error {
 
 // retry repeats f until it succeeds, is refused or ctx ends.
 func (r *Replica[R]) retry(ctx context.Context, f func() error) error {
-	return request.Retrier{Clock: r.log.env.Clock, Again: request.NotRefused}.Do(ctx, f)
+	return request.Retrier{Again: request.NotRefused}.Do(ctx, f)
 }
 
 // beginService admits reads and starts the background work. The result ends both.

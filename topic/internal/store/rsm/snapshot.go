@@ -64,15 +64,15 @@ func (r *Replica[R]) takeSnapshots(ctx context.Context) {
 				failing.Fail(problem.Subject{Topic: r.log.topic.Name}, fmt.Errorf("snapshot: %w", err))
 				r.logger.Warn("cannot take a snapshot; the log grows until one succeeds", zap.Error(err))
 				pause = backoff.Next(pause, time.Second, 10*time.Minute)
-				_ = clock.Sleep(ctx, r.log.env.Clock, pause, nil) // the loop checks ctx
+				_ = clock.Sleep(ctx, pause, nil) // the loop checks ctx
 			}
 			trim()
 		case untrimmed != extent{}:
-			if clock.Sleep(ctx, r.log.env.Clock, trimRetry, r.snapshotWake) == nil {
+			if clock.Sleep(ctx, trimRetry, r.snapshotWake) == nil {
 				trim()
 			}
 		case r.mayShrink():
-			_ = clock.Sleep(ctx, r.log.env.Clock, shrinkCheck, r.snapshotWake) // the loop checks ctx
+			_ = clock.Sleep(ctx, shrinkCheck, r.snapshotWake) // the loop checks ctx
 		default:
 			select {
 			case <-r.snapshotWake:

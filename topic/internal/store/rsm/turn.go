@@ -46,7 +46,7 @@ func (t tail) failed() bool { return t.newest.id == noticeID && t.newest.number 
 func (t tail) unfinished(p progress) bool { return t.newest.next > p.last.next && !t.failed() }
 
 func (l *Log) readTail(ctx context.Context) (t tail, err error) {
-	ctx, cancel := clock.WithTimeout(ctx, l.env.Clock, abandonAfter)
+	ctx, cancel := clock.CancelAfter(ctx, abandonAfter)
 	defer cancel()
 
 	var start storage.Offset
@@ -110,7 +110,7 @@ func (r *Replica[R]) awaitTurn(ctx context.Context) (t tail, due bool, err error
 		}
 
 		wait = max(wait, standby)
-		if err := clock.Sleep(ctx, r.log.env.Clock, wait, nil); err != nil {
+		if err := clock.Sleep(ctx, wait, nil); err != nil {
 			return t, true, err
 		}
 		quiet += wait

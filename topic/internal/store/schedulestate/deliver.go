@@ -58,7 +58,7 @@ type stall[P comparable] struct {
 }
 
 func (s *stall[P]) observe(p P) time.Duration {
-	now := clock.System().Now()
+	now := time.Now()
 	if s.position != p || s.since.IsZero() {
 		*s = stall[P]{p, now}
 	}
@@ -79,7 +79,7 @@ func (s *store) Run(ctx context.Context) {
 	}
 
 	running.Go(func() { s.review(ctx) })
-	clock.Loop(ctx, s.env.Clock, nil, func() clock.Wake {
+	clock.Loop(ctx, nil, func() clock.Wake {
 		standby := s.env.Standby()
 		h, err := view(s.DB, (*tables).header)
 		wait := poll
@@ -106,7 +106,7 @@ func (s *store) Run(ctx context.Context) {
 		case standby > 0 || (wait > 0 && wait <= gather):
 			return clock.Wake{After: max(wait, gather)}
 		case wait > 0:
-			_ = clock.Sleep(ctx, s.env.Clock, gather, nil) // the loop checks ctx
+			_ = clock.Sleep(ctx, gather, nil) // the loop checks ctx
 			return clock.Wake{After: wait - gather, On: s.committed}
 		}
 		return clock.Wake{After: time.Nanosecond}
@@ -154,7 +154,7 @@ func (c *courier) fire(ctx context.Context, h header, standby time.Duration) (ti
 		return 0, err
 	}
 
-	ctx, cancel := clock.WithTimeout(ctx, c.env.Clock, c.env.CallTimeout)
+	ctx, cancel := clock.CancelAfter(ctx, c.env.CallTimeout)
 	defer cancel()
 	if _, err := c.env.Handle.Propose(ctx, fire.encode()); err != nil {
 		c.local.Add(0, fire.named...)
@@ -286,7 +286,7 @@ func (s *source) deliver(ctx context.Context, d delivery) error {
 	}
 
 	settle := command{op: opSettle, discarded: discard, progress: []Progress{{s.to.Incarnation, s.to.Index, last}}}
-	ctx, cancel := clock.WithTimeout(s.lifetime, s.env.Clock, s.env.CallTimeout) // the attempt may have used up its time
+	ctx, cancel := clock.CancelAfter(s.lifetime, s.env.CallTimeout) // the attempt may have used up its time
 	defer cancel()
 	if _, err := s.env.Handle.Propose(ctx, settle.encode()); err != nil {
 		return err

@@ -110,7 +110,7 @@ type survey struct {
 // inherit addresses the records of missing topics to their successors. Its errors are those of the database.
 func (c *courier) inherit(ctx context.Context, h header, standby time.Duration) error {
 	meta := c.env.Meta
-	now := clock.System().Now()
+	now := time.Now()
 	last := c.survey
 	changes, _ := meta.Watch()
 	unchanged := changes == last.changes && (h.serial == last.serial || now.Sub(last.at) < surveyEvery)
@@ -133,7 +133,7 @@ func (c *courier) inherit(ctx context.Context, h header, standby time.Duration) 
 		return nil
 	}
 
-	ctx, cancel := clock.WithTimeout(ctx, c.env.Clock, c.env.CallTimeout)
+	ctx, cancel := clock.CancelAfter(ctx, c.env.CallTimeout)
 	defer cancel()
 	for _, from := range inherited {
 		if c.proposeRedirect(ctx, from) != nil {
@@ -190,7 +190,7 @@ func (s *store) proposeRedirect(ctx context.Context, from storage.Incarnation) e
 func (s *source) hold(failure error) error {
 	meta := s.env.Meta
 	id := s.to.Incarnation
-	now := clock.System().Now()
+	now := time.Now()
 	if !lineage.Missing(meta, id) {
 		return failure
 	}

@@ -148,7 +148,7 @@ func (c *courier) recur(ctx context.Context, h header, standby time.Duration) (t
 		c.unknown.End()
 	}
 
-	if at := clock.System().Now(); plan.err != nil && at.Sub(c.warned) >= time.Minute {
+	if at := time.Now(); plan.err != nil && at.Sub(c.warned) >= time.Minute {
 		c.warned = at
 		c.env.Logger.Warn("cannot compute the times of a recurring item; it waits for another replica",
 			zap.String("scheduler", c.env.Topic.Name), zap.Error(plan.err))
@@ -173,7 +173,7 @@ func (s *store) proposeAdvances(ctx context.Context, advances []advance) error {
 	if s.env.Meta.ClusterVersion() >= since.RecurrenceInGaps {
 		c.op = opRecurInGaps
 	}
-	ctx, cancel := clock.WithTimeout(ctx, s.env.Clock, s.env.CallTimeout)
+	ctx, cancel := clock.CancelAfter(ctx, s.env.CallTimeout)
 	defer cancel()
 	_, err := s.env.Handle.Propose(ctx, c.encode())
 	return err

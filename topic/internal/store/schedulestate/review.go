@@ -44,7 +44,7 @@ func (s *store) review(ctx context.Context) {
 	_, hasJobs := recurring.TeamOf(name)
 	var r reviewer
 
-	for wait := reviewEvery; clock.Sleep(ctx, s.env.Clock, wait, nil) == nil; {
+	for wait := reviewEvery; clock.Sleep(ctx, wait, nil) == nil; {
 		wait = reviewEvery
 		reading, known := s.env.Time.Read()
 		if !known || s.env.Standby() > 0 {

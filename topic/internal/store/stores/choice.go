@@ -39,7 +39,7 @@ func (n headStart) slack() time.Duration { return n.duration() / 5 }
 
 func headStartOf(ctx context.Context) (n headStart) {
 	if deadline, ok := ctx.Deadline(); ok {
-		for left := deadline.Sub(clock.System().Now()); n < maxHalvings && n.duration()+n.slack() > left/2; {
+		for left := time.Until(deadline); n < maxHalvings && n.duration()+n.slack() > left/2; {
 			n++
 		}
 	}
@@ -57,7 +57,7 @@ type choice struct {
 
 // contestDue reports true once per contestInterval.
 func (c *choice) contestDue() bool {
-	now := clock.System().Now()
+	now := time.Now()
 	last := c.contested.Load()
 	if last != nil && now.Sub(*last) < contestInterval {
 		return false
@@ -155,23 +155,23 @@ func (h *Handle) checkLocal(c *localCopy, n headStart) {
 	h.service.host.Go(func() {
 		defer h.choice.checking.Store(false)
 		if h.catchesUp(c, patience) {
-			began := clock.System().Now()
+			began := time.Now()
 			if h.catchesUp(c, maxHeadStart) {
 				h.choice.overtaken.Store(false)
 			}
-			if !h.choice.overtaken.Load() && clock.System().Now().Sub(began) < n.duration()/2 {
+			if !h.choice.overtaken.Load() && time.Since(began) < n.duration()/2 {
 				h.choice.missed.Store(nil)
 				return
 			}
 		}
-		_ = clock.Sleep(env.Life, env.Clock, maxHeadStart, nil) // it only spaces out the checks
+		_ = clock.Sleep(env.Life, maxHeadStart, nil) // it only spaces out the checks
 	})
 }
 
 // catchesUp reports whether the local copy applies all that is committed within a time.
 func (h *Handle) catchesUp(c *localCopy, within time.Duration) bool {
 	s := h.service
-	ctx, cancel := clock.WithTimeout(s.env.Life, s.env.Clock, within)
+	ctx, cancel := clock.CancelAfter(s.env.Life, within)
 	defer cancel()
 	end, err := s.host.LocalEnd(ctx, nil, h.log.Commands())
 	return err == nil && replicaOf(c).Await(ctx, end) == nil

@@ -153,11 +153,11 @@ func (h *Handle) call(ctx context.Context, q request, r Read) ([]byte, error) {
 // tryAll asks the replicas until one responds.
 func (h *Handle) tryAll(ctx context.Context, s search, patient bool) (response []byte, _ error) {
 	env := &h.service.env
-	began := clock.System().Now()
+	began := time.Now()
 	_, hasDeadline := ctx.Deadline()
 
 	again := false
-	retrier := calls.Retrier{Clock: env.Clock, Again: func(error) bool { return again }, Life: env.Life}
+	retrier := calls.Retrier{Again: func(error) bool { return again }, Life: env.Life}
 	err := retrier.Do(ctx, func() error {
 		again = false
 		s.winner = storage.NodeID(h.choice.winner.Load())
@@ -168,7 +168,7 @@ func (h *Handle) tryAll(ctx context.Context, s search, patient bool) (response [
 
 		var ok bool
 		response, ok = h.tryEach(ctx, nodes, &s)
-		late := clock.System().Now().Sub(began) > patience+s.wait
+		late := time.Since(began) > patience+s.wait
 		switch {
 		case ok:
 			return nil
@@ -258,9 +258,9 @@ func (h *Handle) tryEach(ctx context.Context, nodes []storage.NodeID, s *search)
 			if contest {
 				lead = maxHalvings
 			}
-			timer := env.Clock.NewTimer(extra + max(lead.duration()-held, 0))
+			timer := time.NewTimer(extra + max(lead.duration()-held, 0))
 			defer timer.Stop()
-			turn = timer.C()
+			turn = timer.C
 			held = 0
 		}
 
@@ -272,10 +272,10 @@ func (h *Handle) tryEach(ctx context.Context, nodes []storage.NodeID, s *search)
 				continue
 			}
 
-			due := clock.System().Now()
+			due := time.Now()
 			var hedge bool
 			if o, hedge = h.awaitHedge(ctx, nodes[asked-1], firstLead, outcomes); hedge {
-				held = clock.System().Now().Sub(due)
+				held = time.Since(due)
 				h.choice.putWinnerFirst(nodes[asked:]) // another read may have found the next replica silent too
 				continue
 			}
@@ -291,7 +291,7 @@ func (h *Handle) tryEach(ctx context.Context, nodes []storage.NodeID, s *search)
 			h.choice.prefer(s.winner, o.node, silent, env.Node)
 			if budgeted {
 				beaten := silent[:slices.Index(silent, o.node)]
-				h.hedges.noteResponse(o.node, beaten, firstLead, clock.System().Now())
+				h.hedges.noteResponse(o.node, beaten, firstLead, time.Now())
 			}
 			return o.response, true
 		case ctx.Err() != nil, env.Life.Err() != nil:
@@ -335,7 +335,7 @@ func (h *Handle) attempt(ctx context.Context, node storage.NodeID, q request, si
 		return response, err
 	}
 
-	ctx, cancel := clock.WithTimeout(ctx, s.env.Clock, timeout)
+	ctx, cancel := clock.CancelAfter(ctx, timeout)
 	defer cancel()
 	response, err := h.serve(ctx, q)
 	if err != nil && ctx.Err() != nil {

@@ -5,7 +5,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/storage"
 )
@@ -99,14 +98,14 @@ func (b *hedgeBudget) noteResponse(winner storage.NodeID, beaten []storage.NodeI
 func (h *Handle) awaitHedge(ctx context.Context, waitsFor storage.NodeID, lead time.Duration, outcomes <-chan outcome) (o outcome, ok bool) {
 	for o.node == 0 && ctx.Err() == nil {
 		outran := h.hedges.outran.Wait()
-		wait := h.hedges.take(waitsFor, lead, clock.System().Now())
+		wait := h.hedges.take(waitsFor, lead, time.Now())
 		if wait == 0 {
 			return outcome{}, true
 		}
 
-		timer := h.service.env.Clock.NewTimer(wait)
+		timer := time.NewTimer(wait)
 		select {
-		case <-timer.C():
+		case <-timer.C:
 		case <-outran:
 		case <-ctx.Done():
 		case o = <-outcomes:

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"sync/atomic"
+	"time"
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
@@ -22,9 +23,9 @@ func (d *sharedDeadline) after(env *ext.Env, n headStart) <-chan struct{} {
 	if ctx := d[n].Load(); ctx != nil {
 		return (*ctx).Done()
 	}
-	ctx, _ := clock.WithTimeout(env.Life, env.Clock, n.duration()+n.slack()) // its timer releases it
+	ctx, _ := clock.CancelAfter(env.Life, n.duration()+n.slack()) // its timer releases it
 	d[n].Store(&ctx)
-	env.Clock.AfterFunc(n.slack(), func() { d[n].CompareAndSwap(&ctx, nil) })
+	time.AfterFunc(n.slack(), func() { d[n].CompareAndSwap(&ctx, nil) })
 	return ctx.Done()
 }
 

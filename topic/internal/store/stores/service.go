@@ -162,7 +162,7 @@ func (s *Service) run() {
 		var err error
 		if orphans, err = s.removeOrphans(orphans); err != nil {
 			unremoved.Fail(problem.Subject{}, err)
-			retry = s.env.Clock.NewTimer(removalRetry).C()
+			retry = time.After(removalRetry)
 		} else {
 			unremoved.End()
 		}

@@ -5,7 +5,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/netaddr"
 )
 
@@ -36,7 +35,7 @@ type readSizes struct {
 
 // pageDelay returns the time that a replica gets for a page, on top of its head start and its timeout.
 func (s *readSizes) pageDelay(ctx context.Context) time.Duration {
-	now := clock.System().Now()
+	now := time.Now()
 	delay := s.pages.Delay(now)
 
 	// The replica may have died since the last page, so the next replica must still get time.
@@ -56,10 +55,10 @@ func (s *readSizes) begin(size Size, waits bool) (_ *netaddr.Bulk, end func(resp
 	case size == SizePage && waits:
 		return &netaddr.Bulk{Flow: &s.pages}, ignore
 	case size == SizePage:
-		sent := clock.System().Now()
+		sent := time.Now()
 		return &netaddr.Bulk{Flow: &s.pages}, func(response []byte) {
 			if response != nil {
-				s.pages.NoteTime(len(response), sent, clock.System().Now())
+				s.pages.NoteTime(len(response), sent, time.Now())
 			}
 		}
 	case waits:

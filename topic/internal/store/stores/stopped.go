@@ -28,7 +28,7 @@ func (s *Service) ReportStopped(topic string, closed <-chan struct{}) {
 	stale := s.env.Problems.Track(problem.HandleStale)
 	defer stale.End()
 	for absent := time.Duration(0); absent < stoppedFor; {
-		if clock.Sleep(s.env.Life, s.env.Clock, stoppedEvery, closed) != nil || notify.Closed(closed) {
+		if clock.Sleep(s.env.Life, stoppedEvery, closed) != nil || notify.Closed(closed) {
 			return
 		}
 		if t, err := s.env.Meta.Topic(topic); err != nil || !lineage.Usable(t) {

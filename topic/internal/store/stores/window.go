@@ -80,7 +80,7 @@ func (h *Handle) cancelIfStalled(ctx context.Context, cancel context.CancelFunc)
 	defer cancel()
 	for {
 		before := h.window.confirmed.Load()
-		if clock.Sleep(ctx, h.service.env.Clock, patience, nil) != nil || h.window.confirmed.Load() == before {
+		if clock.Sleep(ctx, patience, nil) != nil || h.window.confirmed.Load() == before {
 			return
 		}
 	}
@@ -120,7 +120,7 @@ func (h *Handle) awaitConfirmation(next storage.Offset) {
 	q := request{op: opResult, next: next, body: []byte{wantRoom}}
 	epoch := env.Meta.Epoch()
 
-	for pause := new(backoff.Request); ctx.Err() == nil; pause.Wait(ctx, env.Clock, nil) {
+	for pause := new(backoff.Request); ctx.Err() == nil; pause.Wait(ctx, nil) {
 		nodes, err := h.replicas()
 		if err != nil || env.Meta.Epoch() != epoch { // a forced recovery may have lost the entries
 			return
@@ -153,7 +153,7 @@ func (h *Handle) awaitRoom(ctx context.Context, c *localCopy) error {
 		if congested, err := store.Congested(); !congested || err != nil {
 			return err
 		}
-		if err := clock.Sleep(ctx, h.service.env.Clock, congestionPoll, nil); err != nil {
+		if err := clock.Sleep(ctx, congestionPoll, nil); err != nil {
 			return err
 		}
 	}

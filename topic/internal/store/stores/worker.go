@@ -80,7 +80,7 @@ func (w *worker) run() {
 	s := w.service
 	logger := s.env.Logger.With(zap.String("topic", w.topic.Name))
 	for pause := time.Duration(0); !w.retired(); {
-		began := clock.System().Now()
+		began := time.Now()
 		err := w.runCopy()
 		if w.retired() {
 			break
@@ -92,11 +92,11 @@ func (w *worker) run() {
 		}
 
 		w.failure.Store(new(err.Error()))
-		if clock.System().Now().Sub(began) > time.Minute {
+		if time.Since(began) > time.Minute {
 			pause = 0
 		}
 		pause = backoff.Next(pause, 100*time.Millisecond, 10*time.Second)
-		_ = clock.Sleep(w.lifetime, s.env.Clock, pause, nil) // the loop checks w.lifetime
+		_ = clock.Sleep(w.lifetime, pause, nil) // the loop checks w.lifetime
 	}
 
 	w.removeCopy()
@@ -119,7 +119,7 @@ func (w *worker) removeCopy() {
 		}
 
 		failing.Fail(problem.Subject{}, err)
-		_ = clock.Sleep(s.env.Life, s.env.Clock, removalRetry, nil) // the loop checks the context
+		_ = clock.Sleep(s.env.Life, removalRetry, nil) // the loop checks the context
 	}
 }
 

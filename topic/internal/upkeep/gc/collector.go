@@ -173,7 +173,7 @@ func (c *Collector) Run() {
 	c.retries = retries{}
 	c.Owner.Scan()
 	var changed <-chan struct{}
-	clock.Loop(c.Env.Life, c.Env.Clock, c.Scanned, func() clock.Wake {
+	clock.Loop(c.Env.Life, c.Scanned, func() clock.Wake {
 		news := notify.Closed(changed)
 		put := c.Detached.Wait()
 		_, changed = c.Env.Meta.Watch()

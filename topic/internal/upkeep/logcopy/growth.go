@@ -78,7 +78,7 @@ func (c *credit) expireLocked(now time.Time) {
 
 // pace waits until n bytes fit within the credit or the rate of p, or until ctx ends.
 func pace(ctx context.Context, p *clock.Pacer, c *credit, n int) error {
-	if c.spend(clock.System().Now(), int64(n)) {
+	if c.spend(time.Now(), int64(n)) {
 		return ctx.Err()
 	}
 	return p.Take(ctx, n)
@@ -115,7 +115,7 @@ func (svc *Service) ServeGrowth(r *local.Replica, body []byte) ([]byte, error) {
 
 	g := growthOf(r.Group.Log(), last)
 	if c, sending := svc.sending.Load(receiver); sending {
-		c.(*credit).earn(clock.System().Now(), g.Bytes)
+		c.(*credit).earn(time.Now(), g.Bytes)
 	}
 	return g.Encode(), nil
 }
@@ -123,7 +123,7 @@ func (svc *Service) ServeGrowth(r *local.Replica, body []byte) ([]byte, error) {
 // pollGrowth adds the growth of the log on a sender to c, once the copy needs that. It runs until ctx ends.
 func (f *Fill) pollGrowth(ctx context.Context, sender storage.NodeID, c *credit) {
 	var last wire.LogEnd
-	for clock.Sleep(ctx, f.svc.Env.Clock, growthEvery, nil) == nil {
+	for clock.Sleep(ctx, growthEvery, nil) == nil {
 		if !f.svc.histories.wasOvertaken(f.r) {
 			continue
 		}
@@ -136,7 +136,7 @@ func (f *Fill) pollGrowth(ctx context.Context, sender storage.NodeID, c *credit)
 
 		switch {
 		case err == nil:
-			c.earn(clock.System().Now(), g.Bytes)
+			c.earn(time.Now(), g.Bytes)
 			last = g.End
 		case raftlog.OutcomeOf(err) == raftlog.OutcomeRefused:
 			return // the sender runs an older release, which keeps to its rate limit

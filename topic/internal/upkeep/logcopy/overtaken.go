@@ -6,7 +6,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/local"
@@ -46,7 +45,7 @@ func (h *copyHistory) expired(now time.Time) bool {
 
 // begin notes that a copy to r runs. It returns the entry after the last one of a copy that has just finished, or 0.
 func (c *copyHistories) begin(r *local.Replica) (next storage.Index) {
-	now := clock.System().Now()
+	now := time.Now()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
@@ -74,7 +73,7 @@ func (c *copyHistories) overtaken(r *local.Replica) {
 
 	h := c.of[r.ID]
 	h.restarts++
-	h.last = clock.System().Now()
+	h.last = time.Now()
 	if h.restarts == 1 {
 		h.first = h.last
 	}
@@ -94,12 +93,12 @@ func (c *copyHistories) end(r *local.Replica, next storage.Index) {
 
 	h := c.of[r.ID]
 	h.next = next
-	h.ended = clock.System().Now()
+	h.ended = time.Now()
 }
 
 // Problems returns the copies to this node that do not keep up with their partitions. It is safe for concurrent use.
 func (svc *Service) Problems() (all []problem.Problem) {
-	now := clock.System().Now()
+	now := time.Now()
 	c := &svc.histories
 	c.mu.Lock()
 	defer c.mu.Unlock()

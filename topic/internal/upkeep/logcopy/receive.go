@@ -108,9 +108,9 @@ func (f *Fill) run(ctx context.Context, leader storage.NodeID) error {
 		if f.unstored {
 			f.unstored = false
 			pause = backoff.Next(pause, backoff.MaxRequest, maxStorePause)
-			_ = clock.Sleep(ctx, f.svc.Env.Clock, pause, nil) // the next round checks ctx
+			_ = clock.Sleep(ctx, pause, nil) // the next round checks ctx
 		} else {
-			b.Wait(ctx, f.svc.Env.Clock, nil)
+			b.Wait(ctx, nil)
 		}
 	}
 	return raftlog.Retry(context.Cause(ctx))

@@ -77,9 +77,9 @@ func (svc *Service) request(
 ) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	watchdog := svc.Env.Clock.NewTimer(silence)
+	watchdog := time.NewTimer(silence)
 	defer watchdog.Stop()
-	defer watch(ctx, watchdog.C(), func() { cancel(errSenderSilent) })()
+	defer watch(ctx, watchdog.C, func() { cancel(errSenderSilent) })()
 
 	s, err := svc.Env.Peers.OpenStream(ctx, node, method)
 	if err != nil {

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/wire"
@@ -107,7 +106,7 @@ func (mv *Mover) Disks(last map[storage.NodeID]*Disk, timeout time.Duration) map
 	disks := map[storage.NodeID]*Disk{}
 	for node, body := range mv.callAll(nodes, MethodDisk, mv.LocalDisk, timeout) {
 		if d, err := decodeDisk(body); err == nil {
-			d.follow(last[node], clock.System().Now())
+			d.follow(last[node], time.Now())
 			disks[node] = d
 		} else if known, ok := last[node]; ok || body != nil {
 			disks[node] = known

@@ -32,7 +32,7 @@ func (mv *Mover) handBack() time.Duration {
 	}
 
 	// A node that keeps crashing would stall the partition's writes for an election each time.
-	mv.flaps.Observe(mv.silentNodes(misplaced), clock.System().Now())
+	mv.flaps.Observe(mv.silentNodes(misplaced), time.Now())
 	misplaced = slices.DeleteFunc(misplaced, func(p ledPartition) bool { return mv.flaps.Has(p.node) })
 
 	mv.lastHandBack = now
@@ -41,7 +41,7 @@ func (mv *Mover) handBack() time.Duration {
 	var group sync.WaitGroup
 	for i, p := range chosen {
 		group.Go(func() {
-			ctx, cancel := clock.WithTimeout(mv.Env.Life, mv.Env.Clock, moveTry)
+			ctx, cancel := clock.CancelAfter(mv.Env.Life, moveTry)
 			defer cancel()
 			errs[i] = mv.handTo(ctx, p)
 		})

@@ -101,7 +101,7 @@ func (mv *Mover) Run() {
 	mv.failed = map[wire.Address]time.Time{}
 	mv.flaps = standing.Flaps{}
 	defer mv.steps.Wait()
-	clock.Loop(mv.Env.Life, mv.Env.Clock, mv.Env.Meta.CaughtUp(), func() clock.Wake {
+	clock.Loop(mv.Env.Life, mv.Env.Meta.CaughtUp(), func() clock.Wake {
 		_, changed := mv.Env.Meta.Watch()
 		led := mv.watch.changed.Wait()
 		return clock.Wake{After: mv.pass(), On: changed, Or: led}
@@ -167,12 +167,12 @@ func (mv *Mover) await(steps []chan struct{}) {
 	if len(steps) == 0 {
 		return
 	}
-	limit := mv.Env.Clock.NewTimer(moveEvery / 2)
+	limit := time.NewTimer(moveEvery / 2)
 	defer limit.Stop()
 	for _, done := range steps {
 		select {
 		case <-done:
-		case <-limit.C():
+		case <-limit.C:
 			return
 		}
 	}
@@ -252,7 +252,7 @@ func (mv *Mover) isDead(node storage.NodeID) (d time.Duration, dead bool) {
 // step takes the next step of one move. It rechecks any action after a linearizable read,
 // because another leader may already have finished or canceled the move.
 func (mv *Mover) step(w *moveWork) {
-	ctx, cancel := clock.WithTimeout(mv.Env.Life, mv.Env.Clock, moveTry)
+	ctx, cancel := clock.CancelAfter(mv.Env.Life, moveTry)
 	defer cancel()
 	now := mv.Env.Clock.Now()
 	defer func() { w.commit = w.r.Group.Status().Commit }()
@@ -269,7 +269,7 @@ func (mv *Mover) step(w *moveWork) {
 		missing: w.follow.missing,
 	})
 	mv.OnProgress(w.r, next.phase, next.why, w.follow.missing)
-	if next.step == stepWait || (next.step == stepTransfer && clock.System().Now().Before(w.transferAt)) {
+	if next.step == stepWait || (next.step == stepTransfer && time.Now().Before(w.transferAt)) {
 		return
 	}
 
@@ -305,9 +305,9 @@ func (mv *Mover) take(ctx context.Context, w *moveWork, place metastore.Partitio
 		next.change.ID = w.changeID(&next.change, mv.Env.Rand)
 		return w.r.Group.ChangeMembers(ctx, next.change)
 	case stepTransfer:
-		began := clock.System().Now()
+		began := time.Now()
 		err := w.r.Group.TransferLeadership(ctx, next.to)
-		now := clock.System().Now()
+		now := time.Now()
 		if err != nil {
 			w.transferAt = now.Add(transferPause * now.Sub(began))
 		}

@@ -172,7 +172,7 @@ func (mv *Mover) Watch() {
 	env := mv.Env
 	var known map[moveID]*best
 	election, _ := env.Host.ElectionTimeout()
-	clock.Loop(env.Life, env.Clock, env.Meta.CaughtUp(), func() clock.Wake {
+	clock.Loop(env.Life, env.Meta.CaughtUp(), func() clock.Wake {
 		if leader, elected := env.Meta.Leader(); leader != env.Node {
 			known = nil
 			return clock.Wake{On: elected}
@@ -189,7 +189,7 @@ func (mv *Mover) Watch() {
 func (mv *Mover) judge(moves []metastore.Move, known map[moveID]*best) map[moveID]*best {
 	reports := mv.poll(moves)
 	now := map[moveID]*best{}
-	ctx, cancel := clock.WithTimeout(mv.Env.Life, mv.Env.Clock, moveTry)
+	ctx, cancel := clock.CancelAfter(mv.Env.Life, moveTry)
 	defer cancel()
 
 	for _, m := range moves {
@@ -261,7 +261,7 @@ func (mv *Mover) poll(moves []metastore.Move) map[moveID][]progress {
 // callAll sends an empty request to the nodes concurrently, and returns the bodies of their responses,
 // with nil for a failed call. local responds for this node.
 func (mv *Mover) callAll(nodes map[storage.NodeID]bool, method string, local func() []byte, limit time.Duration) map[storage.NodeID][]byte {
-	ctx, cancel := clock.WithTimeout(mv.Env.Life, mv.Env.Clock, limit)
+	ctx, cancel := clock.CancelAfter(mv.Env.Life, limit)
 	defer cancel()
 
 	var mu sync.Mutex

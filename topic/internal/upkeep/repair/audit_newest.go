@@ -99,7 +99,7 @@ func (s *scrubber) rangeSums(r *local.Replica, mine storage.SegmentSum) map[raft
 func (rp *Repairer) serveRange(ctx context.Context, r *local.Replica, q sumsRequest) (storage.SegmentSum, error) {
 	log := r.Group.Log()
 	if log.Position().LastIndex < q.last {
-		_ = clock.Sleep(ctx, rp.Env.Clock, commitLag, nil) // if it still lags, the read fails
+		_ = clock.Sleep(ctx, commitLag, nil) // if it still lags, the read fails
 	}
 
 	// An equal range has less than twice rangeBytes before its last entry, so it is read whole.

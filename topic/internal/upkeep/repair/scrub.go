@@ -93,12 +93,12 @@ func (rp *Repairer) Scrub(interval time.Duration, bytesPerSecond int64) {
 		Repairer: rp,
 		every:    interval,
 		pending:  map[*local.Replica]*pendingRepair{},
-		pace:     &clock.Pacer{Clock: rp.Env.Clock, Rate: bytesPerSecond},
+		pace:     &clock.Pacer{Rate: bytesPerSecond},
 	}
 	s.began = s.loadRound()
 	s.due = s.Env.Clock.Now().Add(firstRound)
 
-	clock.Loop(s.Env.Life, s.Env.Clock, nil, func() clock.Wake {
+	clock.Loop(s.Env.Life, nil, func() clock.Wake {
 		for s.Env.Life.Err() == nil {
 			_, reopened := s.Env.Meta.Leader() // also closed when a snapshot replaces the log
 			s.Metadata()                       // registers for reports of corrupt reads

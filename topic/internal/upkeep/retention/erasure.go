@@ -113,9 +113,9 @@ func EraseJournal(env *local.Env, step time.Duration) {
 			}
 			env.Host.CutJournal()
 			pause = backoff.Next(pause, freeAfter, freeEvery)
-			_ = clock.Sleep(env.Life, env.Clock, pause, nil)
+			_ = clock.Sleep(env.Life, pause, nil)
 		}
 		late.End()
-		_ = clock.Sleep(env.Life, env.Clock, step, nil)
+		_ = clock.Sleep(env.Life, step, nil)
 	}
 }

@@ -76,8 +76,8 @@ type segmentKey struct {
 // Run runs until the manager is closed.
 func (rt *Retainer) Run() {
 	var tick time.Duration
-	clock.Loop(rt.Env.Life, rt.Env.Clock, rt.Env.Meta.CaughtUp(), func() clock.Wake {
-		began := clock.System().Now()
+	clock.Loop(rt.Env.Life, rt.Env.Meta.CaughtUp(), func() clock.Wake {
+		began := time.Now()
 		expires := rt.Env.Meta.ClusterVersion() >= since.Expiry
 		if tick > 0 {
 			if full := tick%(Interval/expireEvery) == 0; full || expires {
@@ -86,7 +86,7 @@ func (rt *Retainer) Run() {
 			rt.free()
 		}
 		tick++
-		return clock.Wake{After: max(expireEvery-clock.System().Now().Sub(began), 1)}
+		return clock.Wake{After: max(expireEvery-time.Since(began), 1)}
 	})
 }
 
@@ -112,15 +112,15 @@ func (rt *Retainer) pass(full bool) {
 	}
 	p.now, p.known = rt.Time.Read()
 
-	ctx, cancel := clock.WithTimeout(rt.Env.Life, rt.Env.Clock, Interval)
+	ctx, cancel := clock.CancelAfter(rt.Env.Life, Interval)
 	defer cancel()
 	var calls sync.WaitGroup
 	inspected := 0
 
 	erases := full && p.expires && rt.ErasureStep > 0
-	audits := erases && clock.System().Now().Sub(rt.audited) >= min(auditEvery, rt.ErasureStep/8)
+	audits := erases && time.Since(rt.audited) >= min(auditEvery, rt.ErasureStep/8)
 	if audits {
-		rt.audited = clock.System().Now()
+		rt.audited = time.Now()
 	}
 
 	rt.rota.Pass(full, rt.Partitions, func(part Partition) (urgent bool) {
@@ -283,7 +283,7 @@ func (rt *Retainer) due(part Partition, keep metastore.Retention, p *retentionPa
 
 // free requests a checkpoint while trimmed files await deletion.
 func (rt *Retainer) free() {
-	now := clock.System().Now()
+	now := time.Now()
 	bytes := rt.Env.Store.TrimmedBytes()
 	if bytes != rt.bytes {
 		rt.bytes = bytes
