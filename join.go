@@ -98,7 +98,6 @@ func (n *Node) newGenesis(nonce raftlog.Nonce, state membership.State) *membersh
 		State:   state,
 		Save:    n.saveGenesis,
 		Caller:  caller,
-		Clock:   n.clock,
 		Logger:  n.log.Named("membership"),
 		Random:  func(p []byte) { _, _ = rand.Read(p) }, // crypto/rand.Read never fails
 
@@ -220,7 +219,6 @@ func (n *Node) joinerConfig(p *parts) membership.JoinerConfig {
 		CheckAddr:    n.cfg.checkAddr,
 		Reached:      n.net.Reach,
 		Every:        n.membershipInterval(),
-		Clock:        n.clock,
 		Logger:       n.log.Named("membership"),
 	}
 

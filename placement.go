@@ -163,7 +163,7 @@ func (n *Node) awaitPlacement(ctx context.Context, p *parts, cfg TopicConfig) {
 
 	wait := placementWait
 	if p.meta.ClusterVersion() > 1 { // some members may never have a zone
-		if wait = min(zoneWait, zoneWait-n.clock.Now().Sub(p.opened)); wait <= 0 {
+		if wait = min(zoneWait, zoneWait-time.Since(p.opened)); wait <= 0 {
 			return
 		}
 	}

@@ -185,7 +185,7 @@ func (n *Node) noLeaderReason(p *parts) string {
 		return text
 	case taken.Reason != "":
 		return fmt.Sprintf("%s: the leader %s lists this node at %s but cannot reach it there: %s", text, taken.By, n.Addr(), taken.Reason)
-	case n.clock.Now().Sub(p.opened) < n.cfg.ContactTimeout: // every join passes through this state
+	case time.Since(p.opened) < n.cfg.ContactTimeout: // every join passes through this state
 		return fmt.Sprintf("%s: the leader %s lists this node at %s, and its first raft message is awaited", text, taken.By, n.Addr())
 	}
 	return fmt.Sprintf("%s: the leader %s lists this node at %s, but no raft message has arrived: "+

@@ -99,7 +99,7 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 	}
 	n.net.Join(place, state, members)
 
-	p := &parts{opened: n.clock.Now(), briefs: status.NewBriefs(n.askBrief)}
+	p := &parts{opened: time.Now(), briefs: status.NewBriefs(n.askBrief)}
 	elections := electionlog.New(n.log.Named("raftlog"))
 	if p.host, err = raftlog.Open(n.hostConfig(ctx, id.Node, elections.Observe)); err != nil {
 		return err
@@ -472,7 +472,6 @@ func (n *Node) stewardConfig(p *parts, place membership.Joined) membership.Stewa
 		Group:   metaGroup{p.meta},
 		Caller:  n.net,
 		Backlog: p.backlog(place.Node),
-		Clock:   n.clock,
 		Logger:  n.log.Named("membership"),
 		Tick:    n.cfg.Tick,
 		Every:   n.membershipInterval(),
@@ -496,7 +495,6 @@ func (n *Node) toLeader(p *parts, place membership.Joined) membership.ToLeader {
 		Leader: p.meta.Leader,
 		Here:   p.steward.HandleCall,
 		Caller: n.net,
-		Clock:  n.clock,
 	}
 }
 

@@ -16,7 +16,6 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -89,7 +88,6 @@ func (f *fleet) restart(name string, change func(*GenesisConfig)) {
 		State:   f.disks[name],
 		Save:    func(s State) error { return f.save(life, name, s) },
 		Caller:  f,
-		Clock:   clock.System(),
 		Logger:  zap.NewNop(),
 		Random:  func(p []byte) { _, _ = crand.Read(p) },
 	}
@@ -237,7 +235,7 @@ func raceBootstraps(t *testing.T, seed uint64) {
 	defer cancel()
 	founding := f.founding()
 	for _, m := range founding.Members {
-		joiner := NewJoiner(JoinerConfig{Peers: names, Caller: f, Clock: clock.System(), Logger: zap.NewNop()})
+		joiner := NewJoiner(JoinerConfig{Peers: names, Caller: f, Logger: zap.NewNop()})
 		state, err := Enter(ctx, f.node(m.Name).Genesis, joiner)
 		require.NoError(t, err)
 		require.True(t, founding.Equal(state.Adopted))

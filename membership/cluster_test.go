@@ -130,7 +130,7 @@ func (w *testCluster) start(name string, d *disk, options ...func(*testNode)) *t
 	h.genesis = NewGenesis(GenesisConfig{
 		Cluster: "orders", Name: h.peer.Name, Peers: peers, Nonce: d.nonce, State: state,
 		Save:   func(s State) error { d.state = s.Encode(); return d.fail },
-		Caller: h, Clock: clock.System(), Logger: w.logger, Random: func(p []byte) { copy(p, d.nonce[:]) },
+		Caller: h, Logger: w.logger, Random: func(p []byte) { copy(p, d.nonce[:]) },
 	})
 	var addrs []string
 	for _, m := range w.founded.Members {
@@ -138,7 +138,7 @@ func (w *testCluster) start(name string, d *disk, options ...func(*testNode)) *t
 	}
 	h.joiner = NewJoiner(JoinerConfig{
 		Name: h.peer.Name, Nonce: d.nonce, Addr: h.peer.Addr, Newest: h.newest, Observer: h.observer, Peers: addrs,
-		Caller: h, Leader: h.Leader, Clock: clock.System(), Logger: w.logger.With(zap.String("node", name)),
+		Caller: h, Leader: h.Leader, Logger: w.logger.With(zap.String("node", name)),
 	})
 	ctx, cancel := context.WithCancel(w.ctx)
 	h.end = cancel
@@ -161,7 +161,7 @@ func (h *testNode) run(ctx context.Context) {
 	require.True(h.t, ok)
 	steward, err := NewSteward(StewardConfig{
 		Place: place, Nonce: h.disk.nonce, Newest: h.newest, Meta: h, Group: h, Caller: h, Backlog: func() (bool, uint64) { return h.drains() },
-		Clock: clock.System(), Logger: h.logger.With(zap.String("node", h.peer.Name)), Tick: 50 * time.Millisecond,
+		Logger: h.logger.With(zap.String("node", h.peer.Name)), Tick: 50 * time.Millisecond,
 		Random: func(p []byte) { p[0] = 1 }, OnEvent: h.onEvent,
 	})
 	require.NoError(h.t, err)
@@ -169,7 +169,7 @@ func (h *testNode) run(ctx context.Context) {
 	h.place, h.steward = place, steward
 	h.testCluster.mu.Unlock()
 	says := MemberRequest{Node: place.Node, Nonce: h.disk.nonce, Addr: h.peer.Addr, Newest: h.newest}
-	to := ToLeader{Self: place.Node, Leader: h.Leader, Here: steward.HandleCall, Caller: h, Clock: clock.System()}
+	to := ToLeader{Self: place.Node, Leader: h.Leader, Here: steward.HandleCall, Caller: h}
 	h.ended.Go(func() { h.driverDone(steward.Run(ctx)) })
 	h.ended.Go(func() { h.driverDone(h.joiner.Run(ctx, state.Joined != nil)) })
 	h.ended.Go(func() {

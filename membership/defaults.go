@@ -7,38 +7,32 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 )
 
 // This file holds what the drivers do about dependencies that their configuration leaves out.
 
 func (c *GenesisConfig) defaultDependencies() {
-	c.Clock = orSystemClock(c.Clock)
 	c.Logger = cmp.Or(c.Logger, zap.NewNop())
 	c.Random = orSystemRandom(c.Random)
 }
 
 func (c *JoinerConfig) defaultDependencies() {
-	c.Clock = orSystemClock(c.Clock)
 	c.Logger = cmp.Or(c.Logger, zap.NewNop())
 	c.Newest = cmp.Or(c.Newest, metastore.NewestCommand)
 }
 
 func (c *HeartbeaterConfig) defaultDependencies() {
-	c.Clock = orSystemClock(c.Clock)
 	c.Logger = cmp.Or(c.Logger, zap.NewNop())
 	c.Says.Newest = cmp.Or(c.Says.Newest, metastore.NewestCommand)
 }
 
 func (c *PromoterConfig) defaultDependencies() {
-	c.Clock = orSystemClock(c.Clock)
 	c.Logger = cmp.Or(c.Logger, zap.NewNop())
 	c.Says.Newest = cmp.Or(c.Says.Newest, metastore.NewestCommand)
 }
 
 func (c *StewardConfig) defaultDependencies() {
-	c.Clock = orSystemClock(c.Clock)
 	c.Logger = cmp.Or(c.Logger, zap.NewNop())
 	c.Random = orSystemRandom(c.Random)
 	c.Newest = cmp.Or(c.Newest, metastore.NewestCommand)
@@ -46,13 +40,6 @@ func (c *StewardConfig) defaultDependencies() {
 	if c.Backlog == nil {
 		c.Backlog = func() (bool, uint64) { return true, 0 } // nothing to wait for
 	}
-}
-
-func orSystemClock(c clock.Clock) clock.Clock {
-	if c == nil {
-		return clock.System()
-	}
-	return c
 }
 
 func orSystemRandom(random func([]byte)) func([]byte) {

@@ -37,7 +37,7 @@ func TestAnEmptyConfigurationNamesWhatItLacks(t *testing.T) {
 	lacks("Leader", new(Orders).Promote(ctx, 1))
 }
 
-func TestOrdersNeedNoClock(t *testing.T) {
+func TestOrdersWithoutALeaderEnd(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		orders := Orders{ToLeader: ToLeader{
 			Leader: func() (raftlog.NodeID, <-chan struct{}) { return 0, nil },

@@ -37,7 +37,7 @@ type GenesisConfig struct {
 	// Save must persist the state, including its directory entry, before it returns.
 	Save   func(State) error
 	Caller Caller
-	Clock  clock.Clock
+	Clock  clock.Clock // not used
 	Logger *zap.Logger
 	// Random fills p with random bytes. It generates the cluster ID and a process ID.
 	Random func(p []byte)

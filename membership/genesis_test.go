@@ -14,7 +14,6 @@ import (
 	"go.uber.org/zap/zapcore"
 	"go.uber.org/zap/zaptest/observer"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -68,7 +67,7 @@ func (o *fakeNetwork) start(t *testing.T, peers []Peer, name string, d *disk) *G
 			d.state = s.Encode()
 			return nil
 		},
-		Caller: o, Clock: clock.System(), Logger: zap.NewNop(),
+		Caller: o, Logger: zap.NewNop(),
 		Random: func(p []byte) { copy(p, d.nonce[:]) },
 	})
 	for _, p := range peers {
@@ -163,7 +162,7 @@ func TestBootstrapPollIntervals(t *testing.T) {
 					asked := &timedNetwork{fakeNetwork: o, silent: silent, times: map[string][]time.Time{}}
 					g := NewGenesis(GenesisConfig{
 						Cluster: "orders", Name: name, Peers: three, Nonce: raftlog.Nonce{1}, Save: func(State) error { return nil },
-						Caller: asked, Clock: clock.System(), Logger: zap.NewNop(), Random: func([]byte) {},
+						Caller: asked, Logger: zap.NewNop(), Random: func([]byte) {},
 					})
 					o.set(name+":1", g)
 					ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)

@@ -42,7 +42,7 @@ type JoinerConfig struct {
 	Out func() bool
 	// Reached is called with the member list of each accepted join. It may be nil.
 	Reached func([]Reached)
-	Clock   clock.Clock
+	Clock   clock.Clock // not used
 	Logger  *zap.Logger
 
 	Every       time.Duration // between attempts; default 2 s
@@ -345,7 +345,7 @@ func (j *Joiner) Run(ctx context.Context, fresh bool) error {
 		delay = 0
 	}
 
-	since := j.cfg.Clock.Now()
+	since := time.Now()
 	next := since // rate-limits attempts regardless of raft state changes
 	for {
 		leader, changed := j.cfg.Leader()
@@ -354,14 +354,14 @@ func (j *Joiner) Run(ctx context.Context, fresh bool) error {
 			delay = j.cfg.Leaderless
 			select {
 			case <-changed:
-				since = j.cfg.Clock.Now()
+				since = time.Now()
 				continue
 			case <-ctx.Done():
 				return context.Cause(ctx)
 			}
 		}
 
-		now := j.cfg.Clock.Now()
+		now := time.Now()
 		wait := max(delay-now.Sub(since), next.Sub(now))
 		if j.cfg.Out != nil && wait > 0 {
 			if j.cfg.Out() {
@@ -375,7 +375,7 @@ func (j *Joiner) Run(ctx context.Context, fresh bool) error {
 			if err := j.recordAttempt(ctx, reply, err); err != nil {
 				return err
 			}
-			next = j.cfg.Clock.Now().Add(j.cfg.Every)
+			next = time.Now().Add(j.cfg.Every)
 			continue
 		}
 

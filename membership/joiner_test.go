@@ -15,7 +15,6 @@ import (
 	"go.uber.org/zap/zapcore"
 	"go.uber.org/zap/zaptest/observer"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -62,7 +61,7 @@ func (s *script) took() []string {
 func (s *script) joiner(peers ...string) *Joiner {
 	return NewJoiner(JoinerConfig{
 		Name: "z", Nonce: raftlog.Nonce{99}, Addr: "z:1", Newest: 19, Peers: peers, Caller: s,
-		CheckAddr: func(a string) bool { return a != "bad" }, Clock: clock.System(), Logger: zap.NewNop(),
+		CheckAddr: func(a string) bool { return a != "bad" }, Logger: zap.NewNop(),
 	})
 }
 
@@ -338,7 +337,7 @@ func TestOnlyInitialMembersBootstrap(t *testing.T) {
 		saves := 0
 		g := NewGenesis(GenesisConfig{
 			Cluster: "orders", Name: "z", Nonce: raftlog.Nonce{99}, Save: func(State) error { saves++; return nil },
-			Caller: s, Clock: clock.System(), Logger: zap.NewNop(), Random: func([]byte) {},
+			Caller: s, Logger: zap.NewNop(), Random: func([]byte) {},
 		})
 		ctx, cancel := context.WithTimeout(t.Context(), 24*time.Hour)
 		defer cancel()

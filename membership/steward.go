@@ -29,7 +29,7 @@ type StewardConfig struct {
 	// Backlog reports whether this node knows that it is draining and, if so, how many bytes of
 	// accepted records it has not yet acknowledged.
 	Backlog func() (draining bool, bytes uint64)
-	Clock   clock.Clock
+	Clock   clock.Clock // not used
 	Logger  *zap.Logger
 	// Random fills p with random bytes.
 	Random func(p []byte)
@@ -108,7 +108,7 @@ func NewSteward(cfg StewardConfig) (*Steward, error) {
 	cfg.Every = cmp.Or(cfg.Every, time.Second)
 	cfg.FlushEvery = cmp.Or(cfg.FlushEvery, 5*time.Second)
 
-	s := &Steward{cfg: cfg, start: cfg.Clock.Now(), poke: make(chan struct{}, 1), confLock: make(chan struct{}, 1)}
+	s := &Steward{cfg: cfg, start: time.Now(), poke: make(chan struct{}, 1), confLock: make(chan struct{}, 1)}
 	s.mu.calling = map[BacklogRequest]bool{}
 	s.mu.reported = map[string]string{}
 	s.mu.rejected = map[raftlog.Nonce]time.Duration{}
@@ -116,7 +116,7 @@ func NewSteward(cfg StewardConfig) (*Steward, error) {
 }
 
 // now returns the monotonic time since the Steward was created.
-func (s *Steward) now() time.Duration { return s.cfg.Clock.Now().Sub(s.start) }
+func (s *Steward) now() time.Duration { return time.Since(s.start) }
 
 // Run reconciles membership until ctx is done, and returns the cause of ctx. It starts one
 // goroutine that detects process pauses and, on the leader, one for each outgoing call. They

@@ -24,7 +24,7 @@ type ToLeader struct {
 	// Here handles requests when this node is the leader. It is usually Steward.HandleCall.
 	Here   func(ctx context.Context, method string, req []byte) ([]byte, error)
 	Caller NodeCaller
-	Clock  clock.Clock
+	Clock  clock.Clock // not used
 }
 
 // callLeader sends req to the leader, following at most maxHints redirects.

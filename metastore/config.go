@@ -43,7 +43,7 @@ type Config struct {
 	// it is nil, a node that falls behind the start of the leader's log cannot catch up.
 	Streamer Streamer
 
-	// Clock measures timeouts. The default is the system clock.
+	// Clock provides the time of day. The default is the system clock.
 	Clock clock.Clock
 	// Rand generates incarnations and nonces, and must not fail. The default is crypto/rand.
 	Rand io.Reader

@@ -17,7 +17,6 @@ import (
 type gate struct {
 	group   group
 	machine *machine
-	clock   clock.Clock
 	contact time.Duration // maximum time since the last leader contact
 	barrier time.Duration // timeout of one attempt
 
@@ -37,7 +36,6 @@ func newGate(g group, m *machine, c Config) *gate {
 	gt := &gate{
 		group:   g,
 		machine: m,
-		clock:   c.Clock,
 		contact: c.ContactTimeout,
 		barrier: c.BarrierTimeout,
 		open:    make(chan struct{}),
@@ -70,7 +68,7 @@ func (g *gate) try(ctx context.Context) bool {
 		f.RoundTerm = before.Term
 		f.RoundIndex = index
 	}
-	confirmed := g.clock.Now()
+	confirmed := time.Now()
 
 	for {
 		// Read the applied index first: it can only grow afterwards.
@@ -80,7 +78,7 @@ func (g *gate) try(ctx context.Context) bool {
 		f.Role = now.Role
 		f.Term = now.Term
 		f.Leader = now.Leader
-		f.SinceRound = g.clock.Now().Sub(confirmed)
+		f.SinceRound = time.Since(confirmed)
 
 		ok, missing := f.caughtUp(g.contact)
 		g.note(missing)

@@ -266,7 +266,7 @@ func (m *mirror) noteLeader(u *mirrorUpdate) error {
 	changed := u.leader != m.leaderLocked()
 	m.mu.term = u.term
 	m.mu.leader = u.leader
-	m.mu.contact = m.s.config.Clock.Now()
+	m.mu.contact = time.Now()
 	m.mu.err = nil
 	if m.mu.loaded && m.mu.source == 0 {
 		m.mu.source = u.responder
@@ -419,7 +419,7 @@ func (m *mirror) Status() raftlog.Status {
 }
 
 func (m *mirror) leaderLocked() raftlog.ReplicaID {
-	if c := &m.s.config; c.Clock.Now().Sub(m.mu.contact) > c.ContactTimeout {
+	if c := &m.s.config; time.Since(m.mu.contact) > c.ContactTimeout {
 		return 0
 	}
 	return m.mu.leader

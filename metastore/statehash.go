@@ -217,7 +217,7 @@ const maxCandidates = 2
 func newHashes(s *Store) *hashes {
 	h := &hashes{store: s, work: make(chan struct{}, 1), want: make(chan struct{}, 1)}
 	// Start the first round after a tenth of the interval.
-	h.mu.lastRound = s.config.Clock.Now().Add(-s.config.StateHashInterval + s.config.StateHashInterval/10)
+	h.mu.lastRound = time.Now().Add(-s.config.StateHashInterval + s.config.StateHashInterval/10)
 	h.mu.stats.Rounds = map[StateHashOutcome]uint64{}
 	return h
 }
@@ -248,7 +248,7 @@ func (h *hashes) add(c *hashedState) {
 		drop = append(drop, h.dropLocked(0)...)
 	}
 	h.mu.candidates = append(h.mu.candidates, c)
-	h.mu.lastRound = h.store.config.Clock.Now()
+	h.mu.lastRound = time.Now()
 	h.changedLocked()
 	h.mu.Unlock()
 
@@ -432,7 +432,7 @@ func (h *hashes) settle(c *hashedState, a *stateAgreed) error {
 		if last := h.mu.agreed; last != nil {
 			free = last.held
 		}
-		c.agreedAt = h.store.config.Clock.Now()
+		c.agreedAt = time.Now()
 		h.mu.agreed = c
 		h.mu.trims = 0
 		h.mu.stats.AgreedIndex = c.at.Index

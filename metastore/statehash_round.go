@@ -142,19 +142,19 @@ func (h *hashes) untilDue() time.Duration {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	next := h.mu.lastRound.Add(h.store.config.StateHashInterval)
-	return max(next.Sub(h.store.config.Clock.Now()), 0)
+	return max(time.Until(next), 0)
 }
 
 func (h *hashes) begun() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.mu.lastRound = h.store.config.Clock.Now()
+	h.mu.lastRound = time.Now()
 }
 
 func (h *hashes) mayBegin() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return !h.store.config.Clock.Now().Before(h.mu.idle)
+	return !time.Now().Before(h.mu.idle)
 }
 
 // ended counts and logs a round. Without agreement, it delays the next on-demand round.
@@ -162,7 +162,7 @@ func (h *hashes) ended(outcome StateHashOutcome, detail string) {
 	h.mu.Lock()
 	h.mu.stats.Rounds[outcome]++
 	if outcome != StateHashAgreed {
-		h.mu.idle = h.store.config.Clock.Now().Add(hashIdle)
+		h.mu.idle = time.Now().Add(hashIdle)
 	}
 	h.changedLocked()
 	h.mu.Unlock()
@@ -440,7 +440,7 @@ func (h *hashes) acquire(ctx context.Context, r snapshotRequest) (*heldSource, e
 	for {
 		c, changed := h.newest()
 		why := h.refusal(c, r)
-		fresh := why == nil && s.config.Clock.Now().Sub(c.agreedAt) < hashFresh
+		fresh := why == nil && time.Since(c.agreedAt) < hashFresh
 		wantsNewer := !fresh && ctx.Err() == nil && s.lifetime.Err() == nil
 		waits := wantsNewer && s.group.Status().Role == raftlog.RoleLeaderActive && h.mayBegin()
 

@@ -279,7 +279,7 @@ func (c *catchUp) observe(g *Group, m *pb.Message) {
 // catch-up.
 func (c *catchUp) noteWrite(g *Group, a *Append) {
 	if len(c.peers) > 0 && len(a.Frame.Entries) > 0 && g.id != MetadataGroup {
-		c.pacer.wrote(c.loop.h.cfg.Clock.Now(), int(frameSize(a.Frame.Entries)))
+		c.pacer.wrote(time.Now(), int(frameSize(a.Frame.Entries)))
 	}
 }
 
@@ -290,7 +290,7 @@ func (c *catchUp) schedule() {
 	}
 
 	cfg := &c.loop.h.cfg
-	now := cfg.Clock.Now()
+	now := time.Now()
 	window := int(cfg.MaxCatchUpBytes) / max(2, len(c.peers))
 	limit := window / batchesPerWindow
 	if c.pacer.active(now) {
@@ -358,7 +358,7 @@ func (c *catchUp) pace(started time.Time, followers []*follower, done []logRead)
 	}
 
 	h := c.loop.h
-	if wait := c.pacer.next.Sub(h.cfg.Clock.Now()); wait > 0 && wait < h.cfg.Tick {
+	if wait := time.Until(c.pacer.next); wait > 0 && wait < h.cfg.Tick {
 		time.AfterFunc(wait, h.mailbox.wake)
 	}
 }

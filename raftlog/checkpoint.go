@@ -80,7 +80,7 @@ func (w *rewinds) request(r ReplicaID, now time.Time) bool {
 }
 
 func (l *loop) requestRewind(r ReplicaID) {
-	if l.rewinds.request(r, l.h.cfg.Clock.Now()) {
+	if l.rewinds.request(r, time.Now()) {
 		l.h.CutJournal()
 	}
 }

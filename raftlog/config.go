@@ -28,8 +28,7 @@ type Config struct {
 	Store *storage.Store
 	// Sender sends frames to other nodes. It is required.
 	Sender Sender
-	// Clock is the source of ticks, for Stele's own tests. Leave it nil for the system clock, which
-	// is virtual in a testing/synctest bubble.
+	// Clock provides the time of day, for Stele's own tests. Leave it nil for the system clock.
 	Clock clock.Clock
 	// Logger receives messages for operators. If nil, nothing is logged.
 	Logger *zap.Logger

@@ -5,8 +5,6 @@ import (
 	"time"
 
 	pb "go.etcd.io/raft/v3/raftpb"
-
-	"github.com/stelelog/stele/internal/clock"
 )
 
 const (
@@ -64,7 +62,6 @@ type delayedCommit struct {
 // drops those that a later append supersedes. That halves the messages per entry. To
 // raft it is a message that was late or lost.
 type commitDelay struct {
-	clock  clock.Clock
 	out    *outbox
 	groups []*Group
 }
@@ -77,7 +74,7 @@ func (d *commitDelay) send(g *Group, node NodeID, m *pb.Message) {
 	}
 
 	c := &g.loop.commits
-	now := d.clock.Now()
+	now := time.Now()
 	c.delayed = slices.DeleteFunc(c.delayed, func(old delayedCommit) bool { return old.m.GetTo() == m.GetTo() })
 
 	wait := false
@@ -116,11 +113,10 @@ func (l *loop) expireCommits() {
 
 // expire sends the appends that have waited long enough.
 func (d *commitDelay) expire() {
-	now := d.clock.Now()
+	now := time.Now()
 	d.groups = slices.DeleteFunc(d.groups, func(g *Group) bool {
 		c := &g.loop.commits
-		// A wait beyond the bound means that the clock was set back.
-		if rest := c.until.Sub(now); len(c.delayed) > 0 && rest > 0 && rest <= maxCommitDelay {
+		if len(c.delayed) > 0 && now.Before(c.until) {
 			return false
 		}
 

@@ -233,15 +233,15 @@ func (g *groupLoop) stateWithoutTail() storage.ReplicaState {
 // write is the writer goroutine: it writes the rounds, one at a time.
 func (h *Host) write(rounds <-chan *round) {
 	store := h.cfg.Store
-	endSynced := h.cfg.Clock.Now()
+	endSynced := time.Now()
 	for r := range rounds {
-		start := h.cfg.Clock.Now()
+		start := time.Now()
 		if r.rotate {
 			r.generation, r.err = store.Rotate(r.states, r.frames)
 		} else {
 			r.err = store.WriteRound(r.frames)
 		}
-		r.took = h.cfg.Clock.Now().Sub(start)
+		r.took = time.Since(start)
 		r.full = r.err == nil && store.NeedsRotation()
 
 		// The loop reuses the round once it is posted, so r must not be read after that.
@@ -250,7 +250,7 @@ func (h *Host) write(rounds <-chan *round) {
 
 		if idle || start.Sub(endSynced).Abs() >= syncEndEvery {
 			store.SyncEnd()
-			endSynced = h.cfg.Clock.Now()
+			endSynced = time.Now()
 		}
 	}
 }

@@ -38,7 +38,7 @@ func (l *loop) sampleLinks(g *Group) {
 		}
 
 		s.tick = l.ticks
-		s.sentAt = l.h.cfg.Clock.Now()
+		s.sentAt = time.Now()
 		l.speeds[p.node] = s
 		l.sendProbe(g, p.replica, Index(s.tick), sampleBytes)
 	}
@@ -47,7 +47,7 @@ func (l *loop) sampleLinks(g *Group) {
 // noteSample records the acknowledgement of the timed probe that was sent to node at tick.
 func (l *loop) noteSample(node NodeID, tick int) {
 	if s, ok := l.speeds[node]; ok && s.tick == tick {
-		s.took = l.h.cfg.Clock.Now().Sub(s.sentAt)
+		s.took = time.Since(s.sentAt)
 		l.speeds[node] = s
 	}
 }

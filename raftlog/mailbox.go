@@ -173,13 +173,13 @@ func (l *loop) hasDue(s *shard) bool { return len(s.due) > 0 }
 
 // callDue runs the queued OnTurn callbacks of a shard.
 func (l *loop) callDue(s *shard) {
-	began := l.h.cfg.Clock.Now()
+	began := time.Now()
 	for i := range s.due {
 		d := s.due[i]
 		s.due[i] = dueCall{}
 		l.callOne(d)
 
-		if i+1 < len(s.due) && l.h.cfg.Clock.Now().Sub(began) > maxDue {
+		if i+1 < len(s.due) && time.Since(began) > maxDue {
 			n := copy(s.due, s.due[i+1:])
 			clear(s.due[n:])
 			s.due = s.due[:n]

@@ -153,7 +153,7 @@ func (l *loop) withholdAppend(g *Group, node NodeID, m *pb.Message) bool {
 		w.commitDue = l.ticks + interval
 	}
 	w.commit = m
-	pace.commit(l.h.cfg.Clock.Now())
+	pace.commit(time.Now())
 	return true
 }
 

@@ -48,7 +48,7 @@ func newShards(cfg *Config, out *frameSender) []*shard {
 	all := make([]*shard, cfg.Loops)
 	for i := range all {
 		s := &shard{index: i, effects: Effects{scratch: new(effectsScratch)}, out: newOutbox(out, cfg.MaxFrameBytes)}
-		s.commits = commitDelay{clock: cfg.Clock, out: s.out}
+		s.commits = commitDelay{out: s.out}
 		all[i] = s
 	}
 	return all

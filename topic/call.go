@@ -67,7 +67,7 @@ func (m *Manager) sendAndListen(ctx context.Context, to storage.NodeID, method s
 		defer stop()
 		response, err = m.send(listening, to, method, req, timeout+route.AvoidSilentFor)
 		if err == nil && ctx.Err() != nil {
-			m.routes.RespondedLate(to, m.cfg.Clock.Now())
+			m.routes.RespondedLate(to, time.Now())
 		}
 	}
 	if ctx.Err() != nil || !(extHost{m}).Go(listen) {

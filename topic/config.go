@@ -71,7 +71,7 @@ type Config struct {
 	Problems *problem.List
 	// Briefs is reserved for this module, which gives moves the state of members and stores there. It may be nil.
 	Briefs *status.Briefs
-	// Clock measures timeouts. The default is the system clock.
+	// Clock provides the time of day. The default is the system clock.
 	Clock clock.Clock
 	// TrustClock says that the time of day is right from the start; see stele.Config.
 	TrustClock bool

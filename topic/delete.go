@@ -227,7 +227,7 @@ func (d *deleter) run() {
 // finishDue concurrently retries the topics that are due, with backoff per topic. It reports
 // whether any is unfinished, and whether any is in its grace period.
 func (d *deleter) finishDue(pending map[raftlog.Incarnation]metastore.Topic, seen map[unfinished]*retry) (waiting, grace bool) {
-	now := d.cfg.Clock.Now()
+	now := time.Now()
 	deleting := map[unfinished]bool{}
 
 	var group sync.WaitGroup
@@ -254,7 +254,7 @@ func (d *deleter) finishDue(pending map[raftlog.Incarnation]metastore.Topic, see
 			defer func() { <-slots }()
 			d.tryFinish(&t)
 			due.pause = backoff.Next(due.pause, finishEvery, finishRarely)
-			due.at = d.cfg.Clock.Now().Add(due.pause)
+			due.at = time.Now().Add(due.pause)
 		})
 	}
 	group.Wait()

@@ -84,7 +84,7 @@ type topicDir struct {
 // run reconciles until the manager is closed. It first waits for the metadata to catch up,
 // because stale assignments must not create replicas.
 func (rc *reconciler) run() {
-	rc.startBy = rc.m.cfg.Clock.Now().Add(rc.m.cfg.StartupSweepWait)
+	rc.startBy = time.Now().Add(rc.m.cfg.StartupSweepWait)
 	rc.heldIDs = map[storage.Incarnation]map[storage.ReplicaID]bool{}
 
 	var failed <-chan struct{}
@@ -220,7 +220,7 @@ func addressOf(a metastore.NodeAssignment) address {
 
 // openAll opens replicas concurrently and returns the time until the next retry.
 func (rc *reconciler) openAll(ctx context.Context, missing []metastore.NodeAssignment) time.Duration {
-	now := rc.m.cfg.Clock.Now()
+	now := time.Now()
 	var due []metastore.NodeAssignment
 	for _, a := range missing {
 		if !rc.repairDone(addressOf(a)) {
@@ -406,7 +406,7 @@ func (rc *reconciler) clearFailure(at address) {
 // nextRetry returns the time until the next retry, or 0 if there is none.
 func (rc *reconciler) nextRetry() time.Duration {
 	var next time.Duration
-	now := rc.m.cfg.Clock.Now()
+	now := time.Now()
 	for at, r := range rc.retries {
 		repairing := rc.repairs[at] != nil && !notify.Closed(rc.repairs[at].done)
 		if repairing || rc.restores[at] != nil {

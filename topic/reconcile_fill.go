@@ -183,7 +183,7 @@ func (rc *reconciler) later(at address) {
 		rc.retries[at] = r
 	}
 	r.pause = nextPause(r.pause)
-	r.at = rc.m.cfg.Clock.Now().Add(r.pause)
+	r.at = time.Now().Add(r.pause)
 }
 
 // forget drops a closed replica and wakes its waiters.

@@ -53,7 +53,7 @@ func (rc *reconciler) startupScan(ctx context.Context) (time.Duration, error) {
 		return 0, nil
 	}
 
-	now := rc.m.cfg.Clock.Now()
+	now := time.Now()
 	if wait := rc.scanAt.Sub(now); wait > 0 {
 		return wait, nil
 	}
@@ -77,7 +77,7 @@ func (rc *reconciler) startupScan(ctx context.Context) (time.Duration, error) {
 func (rc *reconciler) postponeScan(why string, err error) (time.Duration, error) {
 	rc.m.cfg.Logger.Warn("postponing the startup scan of topic directories: "+why,
 		zap.Duration("in", rc.m.cfg.SweepInterval), zap.Error(err))
-	rc.scanAt = rc.m.cfg.Clock.Now().Add(rc.m.cfg.SweepInterval)
+	rc.scanAt = time.Now().Add(rc.m.cfg.SweepInterval)
 	return rc.m.cfg.SweepInterval, nil
 }
 

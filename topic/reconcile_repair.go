@@ -62,12 +62,12 @@ func (rc *reconciler) closeFailed(ctx context.Context, assigned []metastore.Node
 // due reports whether a failed replica's backoff has elapsed.
 func (rc *reconciler) due(at address) bool {
 	r := rc.retries[at]
-	return r == nil || !rc.m.cfg.Clock.Now().Before(r.at)
+	return r == nil || !time.Now().Before(r.at)
 }
 
 // noteFailed schedules reopening a failed replica, or another attempt to close it.
 func (rc *reconciler) noteFailed(r *replica, closing error) {
-	now := rc.m.cfg.Clock.Now()
+	now := time.Now()
 	last := rc.reopens[r.Address]
 	if last == nil || now.Sub(last.at) > stableAfter {
 		last = &retry{}
@@ -133,13 +133,13 @@ func (rc *reconciler) startRepair(topic string, place metastore.Partition, at ad
 
 	d := &logRepair{done: make(chan struct{})}
 	if last != nil {
-		if rc.m.cfg.Clock.Now().Before(last.again) {
+		if time.Now().Before(last.again) {
 			return
 		}
 		d.pause = last.pause
 	}
 	d.pause = backoff.Next(d.pause, firstRetry, maxRepairPause)
-	d.again = rc.m.cfg.Clock.Now().Add(d.pause)
+	d.again = time.Now().Add(d.pause)
 	rc.repairs[at] = d
 
 	p := repair.Target{Address: at, Group: place.Group, Replica: replica, Others: rc.m.env.Others(place, 0)}
@@ -225,7 +225,7 @@ func (rc *reconciler) reconcileRestores(ctx context.Context, assigned []metastor
 		wanted[addressOf(assigned[i])] = &assigned[i]
 	}
 
-	now := rc.m.cfg.Clock.Now()
+	now := time.Now()
 	for at, s := range rc.restores {
 		a := wanted[at]
 		if a == nil || a.Replica != s.r.ID || a.Topic.State == metastore.TopicDeleting {

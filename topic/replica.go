@@ -59,7 +59,7 @@ func (m *Manager) noteStatus(r *replica, s raftlog.Status) {
 	}
 	newRoleOrTerm := now.Role != last.Role || now.Term != last.Term
 	if newRoleOrTerm {
-		now.Since = m.cfg.Clock.Now()
+		now.Since = time.Now()
 	}
 	r.Lead.Store(now)
 

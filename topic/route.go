@@ -2,6 +2,7 @@ package topic
 
 import (
 	"errors"
+	"time"
 
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -29,7 +30,7 @@ func (m *Manager) leaderOf(a address, p metastore.Partition) target {
 		return target{}
 	}
 
-	node, sure := m.routes.FindOther(a, m.current(a, p), m.cfg.Node, m.cfg.Clock.Now())
+	node, sure := m.routes.FindOther(a, m.current(a, p), m.cfg.Node, time.Now())
 	return target{node: node, sure: sure}
 }
 
@@ -71,8 +72,8 @@ func (m *Manager) noteRoute(a address, p metastore.Partition, node storage.NodeI
 	case err == nil:
 		m.routes.Found(a, node)
 	case errors.As(err, &notLeader):
-		m.routes.Failed(a, p, node, m.cfg.Clock.Now(), false, notLeader)
+		m.routes.Failed(a, p, node, time.Now(), false, notLeader)
 	case raftlog.OutcomeOf(err) != raftlog.OutcomeRefused:
-		m.routes.Failed(a, p, node, m.cfg.Clock.Now(), request.IsUnknown(err), nil)
+		m.routes.Failed(a, p, node, time.Now(), request.IsUnknown(err), nil)
 	}
 }

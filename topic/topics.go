@@ -147,7 +147,7 @@ func (m *Manager) awaitLeader(ctx context.Context, a address, p metastore.Partit
 
 		default:
 			p := m.current(a, p)
-			node, _ := m.routes.Find(a, p, m.cfg.Clock.Now())
+			node, _ := m.routes.Find(a, p, time.Now())
 			err := m.leads(ctx, node, a, timeout)
 			if err == nil {
 				return nil
@@ -158,7 +158,7 @@ func (m *Manager) awaitLeader(ctx context.Context, a address, p metastore.Partit
 			}
 			var other *raftlog.NotLeaderError
 			errors.As(err, &other)
-			m.routes.Failed(a, p, node, m.cfg.Clock.Now(), request.IsUnknown(err), other)
+			m.routes.Failed(a, p, node, time.Now(), request.IsUnknown(err), other)
 			b.Wait(ctx, known)
 		}
 

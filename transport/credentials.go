@@ -145,7 +145,7 @@ func (t *TCP) callLoadSecrets() (_ []secret, err error) {
 // currentSecrets returns the accepted secrets, reloading them if due.
 func (t *TCP) currentSecrets() []secret {
 	if t.cfg.LoadSecrets != nil {
-		t.secrets.reloads.run(t.cfg.Clock.Now(), func() {
+		t.secrets.reloads.run(time.Now(), func() {
 			if err := t.loadSecrets(); err != nil && t.notices.due("the node's own secrets") {
 				t.cfg.Logger.Error("cannot use the new secrets; keeping the old ones", zap.Error(err))
 			}

@@ -279,7 +279,7 @@ func (in *inbox) next() (d delivery, wait time.Duration, ok bool) {
 	}
 
 	d = in.waiting[0]
-	if wait = d.at.Sub(in.m.net.clk.Now()); wait > 0 {
+	if wait = time.Until(d.at); wait > 0 {
 		return d, wait, true
 	}
 
@@ -318,7 +318,7 @@ func (in *inbox) deliver(h guarded, d delivery) {
 
 // sleepUntil waits until t. It returns false if ctx is done or m is closed first.
 func (m *Memory) sleepUntil(ctx context.Context, t time.Time) bool {
-	return sleep(ctx, m.ctx, t.Sub(m.net.clk.Now()))
+	return sleep(ctx, m.ctx, time.Until(t))
 }
 
 // sleep waits for d. It returns false if either context is done first.

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/netaddr"
 )
 
@@ -43,7 +42,7 @@ func (m *Memory) ended(ctx context.Context) error {
 // roundTrip performs a call. kind is nil if the handler responded. Otherwise it is
 // ErrUnreachable or ErrInterrupted, and err is the cause.
 func (m *Memory) roundTrip(ctx context.Context, me *self, dst *Memory, to, method string, req []byte) (resp []byte, kind, err error) {
-	prefix := appendRequest(nil, 0, remaining(ctx, m.net.clk), method)
+	prefix := appendRequest(nil, 0, remaining(ctx), method)
 	encoded := appendFrame(nil, frameRequest, prefix, req)
 	outbound := m.net.callTransit(m.addr, to)
 	outbound.apply(encoded)
@@ -230,10 +229,10 @@ func withTimeout(ctx context.Context, d time.Duration) (context.Context, context
 
 // remaining returns the timeout to send to the peer: 0 if ctx has no deadline, and otherwise a
 // positive duration.
-func remaining(ctx context.Context, clk clock.Clock) time.Duration {
+func remaining(ctx context.Context) time.Duration {
 	deadline, ok := ctx.Deadline()
 	if !ok {
 		return 0
 	}
-	return max(deadline.Sub(clk.Now()), 1)
+	return max(time.Until(deadline), 1)
 }

@@ -166,7 +166,7 @@ func (p *memPipe) pull(b []byte) (n int, wait time.Duration, err error) {
 	}
 
 	head := &p.chunks[0]
-	if wait := head.at.Sub(p.net.clk.Now()); wait > 0 {
+	if wait := time.Until(head.at); wait > 0 {
 		return 0, wait, nil
 	}
 	if head.end != nil {
@@ -360,7 +360,7 @@ func (m *Memory) connect(ctx context.Context, me *self, dst *Memory, method stri
 	c := &memConn{net: m.net, client: m, server: dst, severed: make(chan struct{})}
 	c.toServer.init(m.net, m.addr, dst.addr)
 	c.toClient.init(m.net, dst.addr, m.addr)
-	c.serverCtx, c.cancelServer = withTimeout(dst.ctx, remaining(ctx, m.net.clk))
+	c.serverCtx, c.cancelServer = withTimeout(dst.ctx, remaining(ctx))
 	c.stopWatching = func() bool { return true }
 
 	m.net.mu.Lock()

@@ -30,7 +30,6 @@ type Faults struct {
 // created inside a testing/synctest bubble, it runs in virtual time.
 type Network struct {
 	seed uint64
-	clk  clock.Clock
 
 	mu struct {
 		sync.Mutex
@@ -57,12 +56,9 @@ type simLink struct {
 	last time.Time
 }
 
-// NewNetwork returns a Network with no faults. If clk is nil, it uses the system clock.
+// NewNetwork returns a Network with no faults. It does not use clk, which may be nil.
 func NewNetwork(seed uint64, clk clock.Clock) *Network {
-	if clk == nil {
-		clk = clock.System()
-	}
-	n := &Network{seed: seed, clk: clk}
+	n := &Network{seed: seed}
 	n.mu.nodes = make(map[string]*Memory)
 	n.mu.cuts = make(map[direction]bool)
 	n.mu.links = make(map[linkKey]*simLink)
@@ -178,7 +174,7 @@ func (n *Network) frameTransits(from, to string, class Class) []transit {
 		return nil
 	}
 
-	at := n.clk.Now().Add(link.latency(f))
+	at := time.Now().Add(link.latency(f))
 	if link.chance(f.Reorder) {
 		at = at.Add(1 + time.Duration(link.rng.Int64N(int64(4*max(f.MaxLatency, time.Millisecond)))))
 	} else {
@@ -201,7 +197,7 @@ func (n *Network) callTransit(from, to string) transit {
 	defer n.mu.Unlock()
 	f := n.mu.faults
 	link := n.linkLocked(from, to, laneCalls)
-	ft := link.newTransit(f, n.clk.Now().Add(link.latency(f)))
+	ft := link.newTransit(f, time.Now().Add(link.latency(f)))
 	ft.lost = n.mu.cuts[direction{from, to}] || link.chance(f.CallLoss)
 	return ft
 }
@@ -210,7 +206,7 @@ func (n *Network) callTransit(from, to string) transit {
 func (n *Network) streamArrival(from, to string) time.Time {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.clk.Now().Add(n.linkLocked(from, to, laneStream).latency(n.mu.faults))
+	return time.Now().Add(n.linkLocked(from, to, laneStream).latency(n.mu.faults))
 }
 
 func (l *simLink) chance(p float64) bool { return p > 0 && l.rng.Float64() < p }

@@ -5,8 +5,6 @@ import (
 	"time"
 
 	"go.uber.org/zap"
-
-	"github.com/stelelog/stele/internal/clock"
 )
 
 const (
@@ -19,15 +17,14 @@ const (
 // refusalLog logs at most one line per peer per minute.
 type refusalLog struct {
 	log *zap.Logger
-	clk clock.Clock
 
 	mu     sync.Mutex
 	logged map[string]time.Time
 	full   time.Time // when the overflow warning was last logged
 }
 
-func newRefusalLog(log *zap.Logger, clk clock.Clock) *refusalLog {
-	return &refusalLog{log: log, clk: clk, logged: make(map[string]time.Time)}
+func newRefusalLog(log *zap.Logger) *refusalLog {
+	return &refusalLog{log: log, logged: make(map[string]time.Time)}
 }
 
 // note logs a warning unless one was logged for peer in the last minute. peer is the host of an
@@ -39,7 +36,7 @@ func (l *refusalLog) note(peer, message string, fields ...zap.Field) {
 }
 
 func (l *refusalLog) due(peer string) bool {
-	now := l.clk.Now()
+	now := time.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 

@@ -90,7 +90,7 @@ func (r *roster) enter(c *conn) error {
 	}
 
 	other := p.process
-	now := r.t.cfg.Clock.Now()
+	now := time.Now()
 	clones := p.noteConflictLocked(peer.Process, now, 2*r.t.cfg.PeerTimeout)
 	var replaced map[*conn]struct{}
 	probeAddr := ""

@@ -61,7 +61,7 @@ func NewTCP(cfg TCPConfig) (*TCP, error) {
 	}
 
 	cfg.Secret = bytes.Clone(cfg.Secret)
-	t := &TCP{cfg: cfg, refusals: newRefusalLog(cfg.Logger, cfg.Clock), notices: newRefusalLog(cfg.Logger, cfg.Clock)}
+	t := &TCP{cfg: cfg, refusals: newRefusalLog(cfg.Logger), notices: newRefusalLog(cfg.Logger)}
 	t.roster = roster{t: t, byNode: make(map[nodeName]*presence)}
 	t.ctx, t.cancel = context.WithCancel(context.Background())
 	t.links.m = make(map[linkTo]*link)
@@ -306,7 +306,7 @@ func (l *link) call(ctx context.Context, method string, req []byte) ([]byte, err
 	fail := func(kind, cause error) ([]byte, error) { return nil, callError(kind, l.addr, method, cause) }
 
 	c := l.begin()
-	prefix := appendRequest(make([]byte, 0, 17+len(method)), c.id, remaining(ctx, t.cfg.Clock), method)
+	prefix := appendRequest(make([]byte, 0, 17+len(method)), c.id, remaining(ctx), method)
 	if !l.offer(item{kind: frameRequest, prefix: prefix, body: req, call: c}) {
 		l.finish(c.id)
 		if err := t.ended(ctx); err != nil {

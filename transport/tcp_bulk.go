@@ -59,8 +59,7 @@ func (l *link) awaitConnection(ctx context.Context) bool {
 		return l.up.Load()
 	}
 
-	clk := l.t.cfg.Clock
-	timer := time.NewTimer(remaining(ctx, clk) / 4)
+	timer := time.NewTimer(remaining(ctx) / 4)
 	defer timer.Stop()
 
 	select {

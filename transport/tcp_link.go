@@ -214,8 +214,7 @@ func (l *link) run() {
 
 // connect waits for the backoff to pass and dials.
 func (l *link) connect() (*conn, error) {
-	clk := l.t.cfg.Clock
-	if !sleep(l.t.ctx, l.t.ctx, l.notBefore.Sub(clk.Now())) {
+	if !sleep(l.t.ctx, l.t.ctx, time.Until(l.notBefore)) {
 		return nil, ErrClosed
 	}
 	return l.t.dial(l.t.ctx, l.linkTo, &l.q, l.busy)
@@ -225,7 +224,7 @@ func (l *link) connect() (*conn, error) {
 func (l *link) backOff() {
 	d := backoff.Nth(l.failures, l.t.cfg.Backoff.Min, l.t.cfg.Backoff.Max)
 	l.failures++
-	l.notBefore = l.t.cfg.Clock.Now().Add(l.t.jitter(d))
+	l.notBefore = time.Now().Add(l.t.jitter(d))
 }
 
 // startupGrace is how long dial failures to a new peer go unlogged, because nodes do not all
@@ -240,7 +239,7 @@ func (l *link) inStartupGrace(err error) bool {
 		return false
 	}
 
-	now := l.t.cfg.Clock.Now()
+	now := time.Now()
 	if l.missing.IsZero() {
 		l.missing = now
 	}
@@ -258,13 +257,12 @@ func (l *link) fail(err error) {
 
 // useConn sends over c until it closes.
 func (l *link) useConn(c *conn) {
-	clk := l.t.cfg.Clock
 	if l.connected {
 		l.t.stats.reconnects.Add(1)
 	}
 	l.connected = true
 
-	began := clk.Now()
+	began := time.Now()
 	var reader sync.WaitGroup
 	reader.Go(func() { c.close(c.receive(l.t.responseLimit(), l.take)) })
 	l.up.Store(true)
@@ -279,7 +277,7 @@ func (l *link) useConn(c *conn) {
 		l.abandon(call, why)
 	}
 
-	if clk.Now().Sub(began) >= l.t.cfg.PeerTimeout {
+	if time.Since(began) >= l.t.cfg.PeerTimeout {
 		l.failures = 0
 	}
 	// Back off even after a successful dial. Otherwise a peer that accepts and then closes

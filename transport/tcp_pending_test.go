@@ -8,8 +8,6 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
-
-	"github.com/stelelog/stele/internal/clock"
 )
 
 // from is a connection from an address.
@@ -78,7 +76,7 @@ func TestHostOf(t *testing.T) {
 // Property: J16
 func TestRefusalLogIsBounded(t *testing.T) {
 	core, logs := observer.New(zap.WarnLevel)
-	l := newRefusalLog(zap.New(core), clock.System())
+	l := newRefusalLog(zap.New(core))
 	for i := range 10 * maxRefusalPeers {
 		l.note(fmt.Sprint("peer ", i), "refused")
 	}

@@ -207,7 +207,7 @@ func (t *TCP) OpenStream(ctx context.Context, to, method string) (Stream, error)
 
 	out := new(sendQueue)
 	out.init(t.cfg.QueueBytes.Stream)
-	out.force(item{kind: frameOpen, prefix: appendOpen(nil, remaining(ctx, t.cfg.Clock), method)})
+	out.force(item{kind: frameOpen, prefix: appendOpen(nil, remaining(ctx), method)})
 	c, err := t.dial(dialCtx, linkTo{addr: to, lane: laneStream}, out, nil)
 	if err != nil {
 		if ended := t.ended(ctx); ended != nil {

@@ -9,6 +9,7 @@ import (
 	"net"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"go.uber.org/zap"
 
@@ -83,7 +84,7 @@ type keyring struct {
 // newKeyring loads the initial credentials.
 func newKeyring(t *TCP, name string) (*keyring, error) {
 	k := &keyring{t: t, cfg: *t.cfg.TLS}
-	k.reloads.last = t.cfg.Clock.Now()
+	k.reloads.last = time.Now()
 	c, err := k.load(nil, name)
 	if err != nil {
 		return nil, err
@@ -94,7 +95,7 @@ func newKeyring(t *TCP, name string) (*keyring, error) {
 
 // get returns the credentials for a new connection, reloading them if due.
 func (k *keyring) get() *credentials {
-	k.reloads.run(k.t.cfg.Clock.Now(), k.reload)
+	k.reloads.run(time.Now(), k.reload)
 	return k.current.Load()
 }
 

@@ -149,7 +149,7 @@ func (q *queue) noteResult(ctx context.Context, c *call, err error) {
 	case err == nil:
 		env.Overload.NoteSuccess()
 	case ctx.Err() != nil && errors.Is(err, ctx.Err()) && q.seemsAvailable():
-		env.Overload.NoteAbandoned(overload.Name(q.topic, q.Partition), env.Clock.Now().Sub(c.since))
+		env.Overload.NoteAbandoned(overload.Name(q.topic, q.Partition), time.Since(c.since))
 	}
 }
 

@@ -114,7 +114,7 @@ func (q *queue) callBackOne(e completion) {
 
 // mark calls passed once all calls now in the queue have received their results.
 func (q *queue) mark(passed func()) {
-	c := &call{queue: q, since: q.p.env.Clock.Now(), async: true, mark: passed}
+	c := &call{queue: q, since: time.Now(), async: true, mark: passed}
 	q.mu.Lock()
 	q.queueLocked(c)
 	q.unlock(q.passLocked(nil))

@@ -182,14 +182,14 @@ type diskRejection struct {
 // noteDiskFullLocked records err if it is a rejection by a full disk.
 func (q *queue) noteDiskFullLocked(err error) {
 	if full, ok := errors.AsType[*raftlog.DiskFullError](err); ok {
-		q.mu.rejection = diskRejection{full, q.p.env.Clock.Now()}
+		q.mu.rejection = diskRejection{full, time.Now()}
 	}
 }
 
 // diskFullLocked reports whether a full disk is what holds the queue up.
 func (q *queue) diskFullLocked() bool {
 	r := q.mu.rejection
-	return r.err != nil && q.p.env.Clock.Now().Sub(r.at) < max(q.p.env.CallTimeout, 2*backoff.MaxRequest)
+	return r.err != nil && time.Since(r.at) < max(q.p.env.CallTimeout, 2*backoff.MaxRequest)
 }
 
 // withReasonLocked adds to err why the last attempt failed, if one has.

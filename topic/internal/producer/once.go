@@ -254,7 +254,7 @@ func (q *queue) failedMessagesLocked(out []completion, b *pendingBatch, err erro
 // window. A later resend might arrive after the partition has forgotten the IDs of the first copy.
 func (q *queue) giveUpMessagesLocked(out []completion) []completion {
 	for _, b := range slices.Clone(q.mu.batches) {
-		if b.unknown && q.p.env.Clock.Now().Sub(b.since) > time.Duration(b.terms.Window)*time.Millisecond/2 {
+		if b.unknown && time.Since(b.since) > time.Duration(b.terms.Window)*time.Millisecond/2 {
 			err := request.WithReason(errHalfWindow, q.mu.last)
 			out = q.removeLocked(out, b, record.NoOffset, err)
 		}

@@ -23,7 +23,7 @@ func (k *link) wantsOutputs() bool {
 	}
 
 	refused := k.refusedOutputs.Load()
-	return refused == nil || p.env.Clock.Now().Sub(*refused) >= askAgainAfter
+	return refused == nil || time.Since(*refused) >= askAgainAfter
 }
 
 // mayBeOlderRelease reports whether a forward request may have failed because the node, or a relay on

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"math"
+	"time"
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
@@ -312,7 +313,7 @@ const AvoidFor = 2 * backoff.MaxRequest
 
 // leaderless reports whether records for the partition would have to wait.
 func (q *queue) leaderless() bool {
-	if at := q.failedAt.Load(); at != nil && q.p.env.Clock.Now().Sub(*at) < AvoidFor {
+	if at := q.failedAt.Load(); at != nil && time.Since(*at) < AvoidFor {
 		return true
 	}
 	return !q.p.env.Router.Leader(q.Address, q.place).Sure
@@ -378,7 +379,7 @@ func fitting(records []record.Record, limit int) (n, size int) {
 
 // begin reserves buffer space for a call and queues it.
 func (p *Producer) begin(ctx context.Context, q *queue, c *call) error {
-	since := p.env.Clock.Now()
+	since := time.Now()
 	if err := p.reserve(ctx, c.size); err != nil {
 		return q.annotate(err)
 	}

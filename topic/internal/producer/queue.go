@@ -508,7 +508,7 @@ func (q *queue) completeLocked(out []completion, b *pendingBatch, base storage.O
 		q.mu.last = nil
 		q.mu.rejection = diskRejection{}
 		q.mu.failures = 0
-		q.mu.advanced = q.p.env.Clock.Now()
+		q.mu.advanced = time.Now()
 		q.p.advanced.Store(q.mu.advanced.UnixNano())
 		q.failedAt.Store(nil)
 		request.Account(q.p.env.Problems, q.topic, nil)

@@ -346,7 +346,7 @@ func (x *exchange) begin() (context.Context, []byte) {
 	ctx, x.cancel = context.WithCancelCause(ctx)
 	if !p.cfg.Anonymous { // an anonymous producer cannot resend, so it waits for the response
 		x.mu.Lock()
-		x.began = env.Clock.Now()
+		x.began = time.Now()
 		x.timer = time.AfterFunc(watchInterval, x.watchSoon)
 		x.mu.Unlock()
 	}
@@ -375,7 +375,7 @@ func (x *exchange) call(ctx context.Context, method string, request []byte) erro
 	env.Stats.ForwardCalls.Add(1)
 	response, err := env.Router.Call(ctx, x.link.node, method, request)
 	if method == forward.MethodForward && x.wantsOutputs && mayBeOlderRelease(err) {
-		x.link.refusedOutputs.Store(new(env.Clock.Now()))
+		x.link.refusedOutputs.Store(new(time.Now()))
 		x.wantsOutputs = false
 		return x.call(ctx, method, x.encode()) // a refused request has had no effect
 	}
@@ -470,7 +470,7 @@ func (x *exchange) staleLocked(a *attempt) error {
 		if node, term := r.Leader(); node != x.link.node || (term != a.term && a.term != 0) {
 			return errLeaderChanged
 		}
-	} else if env.Clock.Now().Sub(x.began) >= max(a.timeout, x.link.window.patience()) {
+	} else if time.Since(x.began) >= max(a.timeout, x.link.window.patience()) {
 		return context.DeadlineExceeded
 	}
 	return nil

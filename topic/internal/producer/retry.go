@@ -85,7 +85,7 @@ const forgetAfter = 4 * backoff.MaxRequest
 // recoverLocked starts recover once no batch is in flight.
 func (q *queue) recoverLocked() {
 	q.mu.recovering = true
-	now := q.p.env.Clock.Now()
+	now := time.Now()
 	if last := q.failedAt.Swap(&now); last != nil && now.Sub(*last) > forgetAfter {
 		q.mu.pause = backoff.Request{}
 		q.mu.failures = 0
@@ -191,7 +191,7 @@ func (q *queue) expireLocked(out []completion) []completion {
 	if q.mu.last == nil {
 		return out
 	}
-	limit := q.p.env.Clock.Now().Add(-q.p.env.CallTimeout)
+	limit := time.Now().Add(-q.p.env.CallTimeout)
 	if q.advancedSinceLocked(limit) {
 		return out
 	}

@@ -3,6 +3,7 @@ package producer
 import (
 	"context"
 	"slices"
+	"time"
 
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/overload"
@@ -100,7 +101,7 @@ func (s *splitCall) cut(sh *share, records []record.Record) {
 }
 
 func (s *splitCall) run(ctx context.Context, p *Producer) ([]record.Position, error) {
-	since := p.env.Clock.Now()
+	since := time.Now()
 	if err := p.reserve(ctx, s.size); err != nil {
 		for _, sh := range s.shares {
 			sh.ticket.Done(err)

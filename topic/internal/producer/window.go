@@ -261,7 +261,7 @@ func (q *queue) takeTurn(w *window, silence time.Duration) {
 	q.mu.Lock()
 
 	// Records that waited behind other partitions have not waited for a leader, so that time must not expire them.
-	advanced := q.p.env.Clock.Now().Add(-silence)
+	advanced := time.Now().Add(-silence)
 	if q.mu.last == nil && advanced.After(q.mu.advanced) {
 		q.mu.advanced = advanced
 	}

@@ -204,7 +204,7 @@ func (c *Collector) pass(ctx context.Context, news bool) (again time.Duration, w
 	}
 
 	all, limit := c.withoutGraced(all, ends)
-	for n, what := range c.retries.due(all, c.Env.Clock.Now(), news) {
+	for n, what := range c.retries.due(all, time.Now(), news) {
 		if n == claimsAtOnce {
 			return sweepPause, false
 		}
@@ -221,14 +221,14 @@ func (c *Collector) pass(ctx context.Context, news bool) (again time.Duration, w
 
 		c.note(what, err)
 		own := isClaimError(err)
-		c.retries.refused(what, c.Env.Clock.Now(), own)
+		c.retries.refused(what, time.Now(), own)
 		if !own {
 			return c.later(), true // all other removals would fail the same way
 		}
 	}
 
 	c.wait = 0
-	next, waiting := c.retries.next(c.Env.Clock.Now())
+	next, waiting := c.retries.next(time.Now())
 	if !waiting {
 		next = limit
 	}

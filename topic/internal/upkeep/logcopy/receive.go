@@ -71,7 +71,7 @@ func (f *Fill) Run(ctx context.Context, leader storage.NodeID) error {
 
 func (f *Fill) run(ctx context.Context, leader storage.NodeID) error {
 	var b backoff.Request
-	since := f.svc.Env.Clock.Now()
+	since := time.Now()
 	got := int64(0)
 	pause := time.Duration(0)
 
@@ -96,7 +96,7 @@ func (f *Fill) run(ctx context.Context, leader storage.NodeID) error {
 			}
 		}
 
-		now := f.svc.Env.Clock.Now()
+		now := time.Now()
 		if n := f.Got.Load(); n > got {
 			got = n
 			since = now

@@ -21,7 +21,7 @@ func (mv *Mover) handBack() time.Duration {
 	if mv.NoHandBack {
 		return 0
 	}
-	now := mv.Env.Clock.Now()
+	now := time.Now()
 	if wait := handBackEvery - now.Sub(mv.lastHandBack); wait > 0 && !mv.lastHandBack.IsZero() {
 		return wait
 	}
@@ -53,7 +53,7 @@ func (mv *Mover) handBack() time.Duration {
 			delete(mv.failed, p.Address)
 			mv.HandedBack.Add(1)
 		} else if mv.Env.Life.Err() == nil {
-			mv.failed[p.Address] = mv.Env.Clock.Now()
+			mv.failed[p.Address] = time.Now()
 		}
 	}
 	return handBackEvery
@@ -99,7 +99,7 @@ func (mv *Mover) misplaced() []ledPartition {
 		stays[m.Node] = !m.Liveness.Dead && !m.Liveness.Draining()
 	}
 
-	now := mv.Env.Clock.Now()
+	now := time.Now()
 	var all []ledPartition
 	for _, r := range mv.leading() {
 		place := r.Where()

@@ -202,7 +202,7 @@ func (mv *Mover) refresh(r *local.Replica) bool {
 
 // noteDead updates how long each node has continuously been seen dead.
 func (mv *Mover) noteDead() {
-	now := mv.Env.Clock.Now()
+	now := mv.Env.Clock.Now() // not time.Now, so that a test can imitate a pause
 
 	// A paused process may have missed a node's return.
 	if now.Sub(mv.looked) > pausedAfter {

@@ -148,7 +148,7 @@ type blame struct {
 func (mv *Mover) StuckMoves() map[storage.NodeID]int {
 	mv.blamed.Lock()
 	defer mv.blamed.Unlock()
-	now := mv.Env.Clock.Now()
+	now := time.Now()
 	counts := map[storage.NodeID]int{}
 	maps.DeleteFunc(mv.blamed.nodes, func(_ storage.NodeID, b blame) bool { return now.Sub(b.last) > blameFor })
 	for node, b := range mv.blamed.nodes {
@@ -163,7 +163,7 @@ func (mv *Mover) blame(node storage.NodeID) {
 	if mv.blamed.nodes == nil {
 		mv.blamed.nodes = map[storage.NodeID]blame{}
 	}
-	mv.blamed.nodes[node] = blame{mv.blamed.nodes[node].moves + 1, mv.Env.Clock.Now()}
+	mv.blamed.nodes[node] = blame{mv.blamed.nodes[node].moves + 1, time.Now()}
 }
 
 // Watch marks stuck moves while this node leads the metadata. It runs until the

@@ -74,13 +74,13 @@ func (s *scrubber) rangeSums(r *local.Replica, mine storage.SegmentSum) map[raft
 	others := map[raftlog.NodeID]storage.SegmentSum{}
 	votes := 1
 	for _, node := range s.target(r).Others {
-		began := s.Env.Clock.Now()
+		began := time.Now()
 		if votes > len(r.Where().Replicas)/2 || began.Before(s.slowUntil[node]) {
 			continue
 		}
 
 		sums, err := s.sumsOf(node, r, sumsRequest{mine.First, mine.Last})
-		if now := s.Env.Clock.Now(); err != nil && now.Sub(began) >= slowResponse {
+		if now := time.Now(); err != nil && now.Sub(began) >= slowResponse {
 			s.slowUntil[node] = now.Add(slowNodePause)
 		}
 

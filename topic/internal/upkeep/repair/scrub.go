@@ -150,7 +150,7 @@ func (s *scrubber) heal() time.Duration {
 			delete(s.pending, r) // reopened or removed
 			continue
 		}
-		if wait := i.at.Sub(s.Env.Clock.Now()); wait > 0 {
+		if wait := time.Until(i.at); wait > 0 {
 			next = min(next, wait)
 			continue
 		}
@@ -165,7 +165,7 @@ func (s *scrubber) heal() time.Duration {
 		}
 
 		i.pause = backoff.Next(i.pause, firstHeal, lastHeal)
-		i.at = s.Env.Clock.Now().Add(i.pause)
+		i.at = time.Now().Add(i.pause)
 		next = min(next, i.pause)
 	}
 	return next
