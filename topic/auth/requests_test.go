@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"io"
 	"maps"
 	"slices"
 	"strings"
@@ -159,6 +160,58 @@ func TestRequestsOfEachMethod(t *testing.T) {
 		require.True(c, c.nodes[1].Readiness().Ready())
 	})
 }
+
+// A method's first version and its kind, call or stream, are released and never change.
+func TestVersionAndKindOfEachMethod(t *testing.T) {
+	const streams = "meta.snapshot topic.fill topic.frames topic.aside"
+	released := map[uint64]string{
+		1: "meta.propose topic.produce topic.fetch topic.offsets topic.since topic.seal",
+		2: "meta.snapshot topic.fill topic.transfer",
+		3: "meta.confirm meta.statehash topic.left topic.clock topic.frames topic.aside topic.sums topic.close topic.time",
+		4: "topic.request topic.await topic.forward topic.collect topic.broker",
+		5: "meta.mirror topic.moves",
+		6: "topic.archive",
+		8: "topic.disk",
+		9: "topic.growth",
+	}
+	declared := topic.Calls()
+	maps.Copy(declared, metastore.Calls())
+	for version, methods := range released {
+		for method := range strings.FieldsSeq(methods) {
+			require.Equal(t, version, declared[method], method)
+		}
+	}
+
+	virtual.Test(t, func(t *testing.T) {
+		c := start(t, setup{}, 1)
+		parts, member := c.nodes[0].Internals(), c.nodes[0].Status().Node
+		known := func(err error) bool {
+			unsupported, ok := errors.AsType[*metastore.UnsupportedError](err)
+			return !ok || unsupported.Cause != nil // which is about the request
+		}
+		for _, method := range append(slices.Collect(maps.Keys(declared)), "topic.future", "meta.future") {
+			var ofCall, ofStream error
+			if strings.HasPrefix(method, "topic.") {
+				_, ofCall = parts.Topics.HandleCall(c.Ctx, member, method, nil)
+				ofStream = parts.Topics.HandleStream(c.Ctx, member, method, brokenStream{})
+			} else {
+				_, ofCall = parts.Meta.HandleCall(c.Ctx, member, method, nil)
+				ofStream = parts.Meta.HandleStream(c.Ctx, member, method, brokenStream{})
+			}
+
+			isStream := slices.Contains(strings.Fields(streams), method)
+			require.Equal(t, isStream, known(ofStream), "%s: %v", method, ofStream)
+			require.Equal(t, !isStream && declared[method] > 0, known(ofCall), "%s: %v", method, ofCall)
+		}
+	})
+}
+
+type brokenStream struct{}
+
+func (brokenStream) Read([]byte) (int, error)  { return 0, io.ErrClosedPipe }
+func (brokenStream) Write([]byte) (int, error) { return 0, io.ErrClosedPipe }
+func (brokenStream) CloseWrite() error         { return nil }
+func (brokenStream) Close() error              { return nil }
 
 func TestClientCredentialCannotJoin(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
