@@ -171,7 +171,7 @@ func (m *Manager) recallJobs(ctx context.Context) {
 	m.stopping.Recall(ctx)
 }
 
-func (m *Manager) serveArchiving(ctx context.Context, req []byte) []byte {
+func (m *Manager) serveArchiving(ctx context.Context, _ raftlog.NodeID, req []byte) ([]byte, error) {
 	ctx, cancel := request.Bind(ctx, m.lifetime)
 	defer cancel()
 
@@ -186,7 +186,7 @@ func (m *Manager) serveArchiving(ctx context.Context, req []byte) []byte {
 	}
 
 	if err != nil {
-		return request.EncodeError(err)
+		return request.EncodeError(err), nil
 	}
-	return append(wire.ResponseHead(len(response)), response...)
+	return append(wire.ResponseHead(len(response)), response...), nil
 }

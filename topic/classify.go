@@ -5,7 +5,6 @@ import (
 
 	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/topic/auth"
-	"github.com/stelelog/stele/topic/internal/access"
 	"github.com/stelelog/stele/topic/internal/access/archiving"
 	"github.com/stelelog/stele/topic/internal/access/cut"
 	"github.com/stelelog/stele/topic/internal/batch"
@@ -15,7 +14,6 @@ import (
 	"github.com/stelelog/stele/topic/internal/machine/groupstate"
 	"github.com/stelelog/stele/topic/internal/machine/txnstate"
 	"github.com/stelelog/stele/topic/internal/producer/forward"
-	"github.com/stelelog/stele/topic/internal/upkeep/move"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -33,56 +31,47 @@ type (
 // Classify is not meant for hosts: it is exported only for the packages of this module.
 // It reports to n what a client needs to make a call of [Manager.HandleCall].
 func Classify(ctx context.Context, n *permit.Needs, method string, req []byte, queues queueClassifier, stores storeClassifier) {
-	switch method {
-	case wire.MethodTime, access.BrokerMethod, forward.MethodCollect:
-		n.Anyone()
-
-	case forward.MethodForward:
-		if r, err := forward.DecodeRequest(req); !n.Fail(err) {
-			for _, b := range r.Batches {
-				classifyBatch(n, b.Address, b.Data, stores)
-			}
-		}
-
-	case wire.MethodProduce:
-		if a, _, body, err := wire.DecodeAddress(req); !n.Fail(err) {
-			if _, data, err := wire.DecodeProduce(body); !n.Fail(err) {
-				classifyBatch(n, a, data, stores)
-			}
-		}
-
-	case wire.MethodFetch:
-		classifyAddressed(n, permit.View, req)
-	case wire.MethodOffsets, wire.MethodSince, methodAwait:
-		classifyAddressed(n, auth.Describe, req)
-	case wire.MethodSeal, wire.MethodClose:
-		classifyAddressed(n, auth.Delete, req)
-
-	case methodFeature:
-		if a, id, body, err := wire.DecodeAddress(req); !n.Fail(err) {
-			p := ext.Partition{Incarnation: a.Incarnation, Index: a.Partition}
-			switch id := ext.ID(id); id {
-			case ext.Queues:
-				queues.Classify(ctx, n, p, body)
-			case ext.Stores:
-				stores.Classify(n, p, body)
-			default:
-				classifyFeature(n, id, p, body)
-			}
-		}
-
-	case archiving.Method:
-		archiving.Classify(n, req)
-
-	case wire.MethodTransfer, wire.MethodLeft, wire.MethodClock, wire.MethodSums, move.MethodProgress, move.MethodDisk,
-		wire.MethodFill, wire.MethodGrowth, wire.MethodFrames, wire.MethodAside:
-		n.MembersOnly()
+	if report := declaredRPCs[method].access; report != nil {
+		report(clientCall{ctx, n, req, queues, stores})
 	}
 }
 
-func classifyAddressed(n *permit.Needs, op auth.Operation, req []byte) {
-	if a, _, _, err := wire.DecodeAddress(req); !n.Fail(err) {
-		n.Log(op, a.Incarnation)
+// A clientCall holds the arguments of Classify.
+type clientCall struct {
+	ctx    context.Context
+	needs  *permit.Needs
+	req    []byte
+	queues queueClassifier
+	stores storeClassifier
+}
+
+// The values of rpc.access.
+
+func anyUser(c clientCall)    { c.needs.Anyone() }
+func mayArchive(c clientCall) { archiving.Classify(c.needs, c.req) }
+
+// mayDo requires an operation on the topic or store that the request addresses.
+func mayDo(op auth.Operation) func(clientCall) {
+	return func(c clientCall) {
+		if a, _, _, err := wire.DecodeAddress(c.req); !c.needs.Fail(err) {
+			c.needs.Log(op, a.Incarnation)
+		}
+	}
+}
+
+func mayForward(c clientCall) {
+	if r, err := forward.DecodeRequest(c.req); !c.needs.Fail(err) {
+		for _, b := range r.Batches {
+			classifyBatch(c.needs, b.Address, b.Data, c.stores)
+		}
+	}
+}
+
+func mayProduce(c clientCall) {
+	if a, _, body, err := wire.DecodeAddress(c.req); !c.needs.Fail(err) {
+		if _, data, err := wire.DecodeProduce(body); !c.needs.Fail(err) {
+			classifyBatch(c.needs, a, data, c.stores)
+		}
 	}
 }
 
@@ -96,8 +85,19 @@ func classifyBatch(n *permit.Needs, a address, data []byte, stores storeClassifi
 	}
 }
 
-func classifyFeature(n *permit.Needs, id ext.ID, p ext.Partition, body []byte) {
-	switch id {
+func mayUseFeature(c clientCall) {
+	n := c.needs
+	a, id, body, err := wire.DecodeAddress(c.req)
+	if n.Fail(err) {
+		return
+	}
+
+	p := ext.Partition{Incarnation: a.Incarnation, Index: a.Partition}
+	switch ext.ID(id) {
+	case ext.Queues:
+		c.queues.Classify(c.ctx, n, p, body)
+	case ext.Stores:
+		c.stores.Classify(n, p, body)
 	case featureResume:
 		n.Log(auth.Describe, p.Incarnation)
 	case featureLoad, featureImport:

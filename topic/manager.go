@@ -87,6 +87,7 @@ type Manager struct {
 	deleter     deleter
 	removals    removalCheck
 	server      server
+	rpcs        map[string]rpc
 
 	env       *local.Env
 	mover     *move.Mover
@@ -372,6 +373,7 @@ func (m *Manager) startWorkers() {
 		RebuildSnapshot: partition.RebuildSnapshot,
 		OnDamage:        m.noteDamage,
 	}
+	m.rpcs = m.rpcTable() // last, because it binds the handlers to the parts above
 
 	if c.Meta.IsMirror() { // no reconciler drops the cached state of deleted topics
 		m.running.Go(func() {

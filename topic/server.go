@@ -12,9 +12,11 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/auth"
 	"github.com/stelelog/stele/topic/internal/access"
 	"github.com/stelelog/stele/topic/internal/access/archiving"
 	"github.com/stelelog/stele/topic/internal/batch"
@@ -27,34 +29,58 @@ import (
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
+// An rpc describes a method. It has exactly one handler.
+type rpc struct {
+	since  uint64           // the cluster version that introduced it
+	access func(clientCall) // reports the rights that a client needs; if it is nil, only members may call
+
+	node    func(ctx context.Context, from raftlog.NodeID, req []byte) ([]byte, error)
+	replica func(ctx context.Context, r *replica, flags byte, body []byte) ([]byte, error)
+	stream  func(ctx context.Context, r *local.Replica, q wire.FillRequest, w io.Writer) error
+}
+
+// rpcTable is the table of this package's methods.
+func (m *Manager) rpcTable() map[string]rpc {
+	return map[string]rpc{
+		wire.MethodProduce:  {since: 1, access: mayProduce, replica: m.server.serveProduce},
+		wire.MethodFetch:    {since: 1, access: mayDo(permit.View), replica: m.server.serveFetch},
+		wire.MethodOffsets:  {since: 1, access: mayDo(auth.Describe), replica: m.server.serveOffsets},
+		wire.MethodSince:    {since: 1, access: mayDo(auth.Describe), replica: m.server.serveSince},
+		wire.MethodSeal:     {since: 1, access: mayDo(auth.Delete), replica: m.deleter.serveSeal},
+		wire.MethodClose:    {since: 3, access: mayDo(auth.Delete), replica: m.deleter.serveClose},
+		methodAwait:         {since: 4, access: mayDo(auth.Describe), replica: m.serveAwait},
+		methodFeature:       {since: 4, access: mayUseFeature, replica: m.serveFeature},
+		wire.MethodTransfer: {since: 2, replica: m.serveTransfer},
+		wire.MethodLeft:     {since: since.LeftCheck, replica: m.removals.serveLeft},
+		wire.MethodClock:    {since: 3, replica: m.serveClock},
+		wire.MethodSums:     {since: 3, replica: m.server.serveSums},
+		wire.MethodGrowth:   {since: 9, replica: m.server.serveGrowth}, // optional: the first releases of that version refuse it
+
+		wire.MethodTime:       {since: 3, access: anyUser, node: m.serveTime},
+		forward.MethodForward: {since: 4, access: mayForward, node: m.forwarded.Forward},
+		forward.MethodCollect: {since: 4, access: anyUser, node: m.forwarded.Collect},
+		access.BrokerMethod:   {since: 4, access: anyUser, node: m.serveBroker},
+		archiving.Method:      {since: 6, access: mayArchive, node: m.serveArchiving},
+		move.MethodProgress:   {since: 5, node: m.serveProgress},
+		move.MethodDisk:       {since: since.FreeSpace, node: m.serveDisk},
+
+		wire.MethodFill:   {since: 2, stream: m.bootstrap.SendFill},
+		wire.MethodFrames: {since: 3, stream: m.repairer.SendRange},
+		wire.MethodAside:  {since: 3, stream: m.repairer.SendSnapshot},
+	}
+}
+
+// declaredRPCs gives the versions and rights to code that has no manager. Its handlers must not be called.
+var declaredRPCs = new(Manager).rpcTable()
+
 // Calls returns this package's RPC and stream methods, each with the cluster version that
 // introduced it.
 func Calls() map[string]uint64 {
-	return map[string]uint64{
-		wire.MethodProduce:    1,
-		wire.MethodFetch:      1,
-		wire.MethodOffsets:    1,
-		wire.MethodSince:      1,
-		wire.MethodSeal:       1,
-		wire.MethodFill:       2,
-		wire.MethodTransfer:   2,
-		wire.MethodLeft:       since.LeftCheck,
-		wire.MethodClock:      3,
-		wire.MethodFrames:     3,
-		wire.MethodAside:      3,
-		wire.MethodSums:       3,
-		wire.MethodClose:      3,
-		wire.MethodTime:       3,
-		methodFeature:         4,
-		methodAwait:           4,
-		forward.MethodForward: 4,
-		forward.MethodCollect: 4,
-		access.BrokerMethod:   4,
-		move.MethodProgress:   5,
-		archiving.Method:      6,
-		move.MethodDisk:       since.FreeSpace,
-		wire.MethodGrowth:     9, // optional: the first releases of that version refuse it
+	versions := map[string]uint64{}
+	for method, row := range declaredRPCs {
+		versions[method] = row.since
 	}
+	return versions
 }
 
 // maxFetchBytes bounds a fetch response, except for its first batch.
@@ -64,25 +90,6 @@ const maxFetchBytes = 4 << 20
 type server struct {
 	cfg *Config
 	m   *Manager
-}
-
-// calls returns the handlers of requests to a replica.
-func (m *Manager) calls() map[string]func(context.Context, *replica, byte, []byte) ([]byte, error) {
-	return map[string]func(context.Context, *replica, byte, []byte) ([]byte, error){
-		wire.MethodProduce:  m.server.serveProduce,
-		wire.MethodFetch:    m.server.serveFetch,
-		wire.MethodOffsets:  m.server.serveOffsets,
-		wire.MethodSince:    m.server.serveSince,
-		wire.MethodSeal:     m.deleter.serveSeal,
-		wire.MethodTransfer: m.serveTransfer,
-		wire.MethodLeft:     m.removals.serveLeft,
-		wire.MethodClock:    m.serveClock,
-		wire.MethodSums:     m.server.serveSums,
-		wire.MethodGrowth:   m.server.serveGrowth,
-		wire.MethodClose:    m.deleter.serveClose,
-		methodFeature:       m.serveFeature,
-		methodAwait:         m.serveAwait,
-	}
 }
 
 // HandleCall serves a "topic.*" request from another node's manager, and takes ownership of
@@ -96,34 +103,19 @@ func (m *Manager) HandleCall(ctx context.Context, from raftlog.NodeID, method st
 		return nil, &metastore.UnsupportedError{Call: method, Cause: fmt.Errorf("version %d, this build knows %d", req[0], wire.Version)}
 	}
 
-	// These methods address the node, not one of its replicas.
+	row := m.rpcs[method]
 	switch {
 	case ctx == nil:
 		return nil, fmt.Errorf("call of %s: %w", m.nameOf(from), ErrNoContext)
-	case method == forward.MethodForward:
-		return m.forwarded.Forward(ctx, from, req)
-	case method == forward.MethodCollect:
-		return m.forwarded.Collect(ctx, from, req)
-	case method == move.MethodProgress:
-		return append(wire.ResponseHead(0), m.mover.Progress()...), nil
-	case method == move.MethodDisk:
-		return append(wire.ResponseHead(0), m.mover.LocalDisk()...), nil
-	case method == access.BrokerMethod:
-		return m.brokerReport().Encode(), nil
-	case method == archiving.Method:
-		return m.serveArchiving(ctx, req), nil
-	}
-
-	serve := m.calls()[method]
-	if serve == nil && method != wire.MethodTime {
+	case row.node != nil:
+		return row.node(ctx, from, req)
+	case row.replica == nil:
 		return nil, &metastore.UnsupportedError{Call: method}
 	}
+
 	a, flags, body, err := wire.DecodeAddress(req)
 	if err != nil {
 		return nil, fmt.Errorf("call of node %d: %w", from, err)
-	}
-	if method == wire.MethodTime {
-		return m.time.Serve(body)
 	}
 
 	ctx, cancel := request.Bind(ctx, m.lifetime)
@@ -131,12 +123,32 @@ func (m *Manager) HandleCall(ctx context.Context, from raftlog.NodeID, method st
 	r, err := m.server.serving(a)
 	var response []byte
 	if err == nil {
-		response, err = serve(ctx, r, flags, body)
+		response, err = row.replica(ctx, r, flags, body)
 	}
 	if err != nil {
 		return request.EncodeError(err), nil
 	}
 	return response, nil
+}
+
+func (m *Manager) serveTime(_ context.Context, from raftlog.NodeID, req []byte) ([]byte, error) {
+	_, _, body, err := wire.DecodeAddress(req)
+	if err != nil {
+		return nil, fmt.Errorf("call of node %d: %w", from, err)
+	}
+	return m.time.Serve(body)
+}
+
+func (m *Manager) serveBroker(context.Context, raftlog.NodeID, []byte) ([]byte, error) {
+	return m.brokerReport().Encode(), nil
+}
+
+func (m *Manager) serveProgress(context.Context, raftlog.NodeID, []byte) ([]byte, error) {
+	return append(wire.ResponseHead(0), m.mover.Progress()...), nil
+}
+
+func (m *Manager) serveDisk(context.Context, raftlog.NodeID, []byte) ([]byte, error) {
+	return append(wire.ResponseHead(0), m.mover.LocalDisk()...), nil
 }
 
 // serving returns the open replica of a partition, or why there is none.
@@ -287,11 +299,7 @@ const fillsServed = 8
 // stream. A returned error means that the stream is malformed (Refused) or broke. The caller
 // closes the stream.
 func (m *Manager) HandleStream(ctx context.Context, from raftlog.NodeID, method string, s Stream) error {
-	send := map[string]func(context.Context, *local.Replica, wire.FillRequest, io.Writer) error{
-		wire.MethodFill:   m.bootstrap.SendFill,
-		wire.MethodFrames: m.repairer.SendRange,
-		wire.MethodAside:  m.repairer.SendSnapshot,
-	}[method]
+	send := m.rpcs[method].stream
 	switch {
 	case send == nil:
 		return &metastore.UnsupportedError{Call: method}

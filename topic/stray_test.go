@@ -1,6 +1,7 @@
 package topic_test
 
 import (
+	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -71,7 +72,7 @@ func TestRequestsForOthersAreDropped(t *testing.T) {
 			"another node's replica":   {made.Incarnation, 0, part.Group, n.Group(made.Incarnation, 0).Replica(), streams},
 		} {
 			asked := 0
-			for _, method := range topic.CallsHandled() {
+			for _, method := range slices.Sorted(maps.Keys(topic.Calls())) {
 				if method == "topic.time" || method == "topic.collect" || method == "topic.broker" || method == "topic.moves" || method == "topic.disk" || method == "topic.archive" || f.only != nil && !slices.Contains(f.only, method) {
 					continue // those name no partition
 				}

@@ -126,12 +126,11 @@ func RefusedFill(r io.Reader) error {
 	return err
 }
 
-// CallsHandled returns the RPC and stream methods that a manager serves.
-func CallsHandled() (names []string) {
-	for name := range (&Manager{}).calls() {
-		names = append(names, name)
-	}
-	return append(names, wire.MethodFill, wire.MethodFrames, wire.MethodAside, wire.MethodTime, "topic.forward", "topic.collect", "topic.broker", "topic.moves", "topic.disk", "topic.archive")
+// Unstarted returns a manager that has its table of methods and nothing else.
+func Unstarted() *Manager {
+	m := new(Manager)
+	m.rpcs = m.rpcTable()
+	return m
 }
 
 // ForeignRequest returns a well-formed request of any RPC or stream method, for the given

@@ -6,10 +6,8 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"maps"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
@@ -66,10 +64,6 @@ func TestErrorsSurviveTheTrip(t *testing.T) {
 	require.ErrorAs(t, topic.DecodeResponse(topic.EncodeError(&raftlog.DiskFullError{Left: 5, Reserve: 100})), &full)
 	require.Equal(t, raftlog.DiskFullError{Left: 5, Reserve: 100}, *full)
 	require.ErrorIs(t, topic.DecodeResponse(topic.EncodeError(topic.ErrSealed)), topic.ErrSealed)
-}
-
-func TestCallsSayWhichVersionTheyCameWith(t *testing.T) {
-	require.ElementsMatch(t, topic.CallsHandled(), slices.Collect(maps.Keys(topic.Calls())))
 }
 
 // releasedTexts has the wording in the golden file of errors that were reworded since. Peers
@@ -135,7 +129,7 @@ func FuzzCalls(f *testing.F) {
 
 // Property: P9
 func TestStrangeCallsAreRefused(t *testing.T) {
-	m := new(topic.Manager)
+	m := topic.Unstarted()
 	_, err := m.HandleCall(context.Background(), 2, "topic.nonsense", nil)
 	require.ErrorIs(t, err, raftlog.ErrRefused)
 	_, err = m.HandleCall(context.Background(), 2, "topic.produce", []byte{1})

@@ -7,7 +7,6 @@ import (
 	"go/types"
 	"path/filepath"
 	"regexp"
-	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -41,16 +40,15 @@ func constantsOf(t *testing.T, root, file string) (all []constant) {
 	return all
 }
 
-// namesIn returns the identifiers of some files.
-func namesIn(t *testing.T, root string, files []string) map[string]bool {
+// namesIn returns the identifiers of a file.
+func namesIn(t *testing.T, root, file string) map[string]bool {
+	parsed, err := parser.ParseFile(token.NewFileSet(), filepath.Join(root, file), nil, parser.SkipObjectResolution)
+	require.NoError(t, err)
+
 	names := map[string]bool{}
-	for _, file := range files {
-		parsed, err := parser.ParseFile(token.NewFileSet(), filepath.Join(root, file), nil, parser.SkipObjectResolution)
-		require.NoError(t, err)
-		for n := range ast.Preorder(parsed) {
-			if id, ok := n.(*ast.Ident); ok {
-				names[id.Name] = true
-			}
+	for n := range ast.Preorder(parsed) {
+		if id, ok := n.(*ast.Ident); ok {
+			names[id.Name] = true
 		}
 	}
 	return names
@@ -59,7 +57,6 @@ func namesIn(t *testing.T, root string, files []string) map[string]bool {
 // A request that no classifier names is denied to clients. That must be a decision.
 func TestEveryRequestIsClassified(t *testing.T) {
 	const machine, store = "topic/internal/machine/", "topic/internal/store/"
-	const methods = "internal/node/peers/admit.go topic/classify.go"
 	classifiers := map[string]string{ // by the directory and type of the constants
 		"metastore CommandType":       "metastore/command_table.go",
 		"topic/internal/ext ID":       "topic/classify.go",
@@ -72,9 +69,9 @@ func TestEveryRequestIsClassified(t *testing.T) {
 		"topic/queue queuestate.Kind": "topic/queue/classify.go",
 		store + "stores op":           store + "stores/classify.go",
 		store + "schedulestate op":    store + "schedulestate/classify.go",
-		"methods":                     methods,
+		"methods":                     "internal/node/peers/admit.go", // those of package topic have their rights in its table
 	}
-	method := regexp.MustCompile(`^"((topic|meta|member|link|fence|status)\.[a-z.]+|genesis)"$`)
+	method := regexp.MustCompile(`^"((meta|member|link|fence|status)\.[a-z.]+|genesis)"$`)
 	noRequest := regexp.MustCompile(`^(typeVersion\d+|typeConfirms)$`)
 
 	root, found := filepath.Join("..", "..", ".."), map[string]map[string]bool{}
@@ -85,15 +82,15 @@ func TestEveryRequestIsClassified(t *testing.T) {
 				if c.typ == "" && method.MatchString(c.literal) {
 					key = "methods"
 				}
-				files := strings.Fields(classifiers[key])
-				if len(files) == 0 || noRequest.MatchString(c.name) {
+				classifier := classifiers[key]
+				if classifier == "" || noRequest.MatchString(c.name) {
 					continue
 				}
 				if found[key] == nil {
-					found[key] = namesIn(t, root, files)
+					found[key] = namesIn(t, root, classifier)
 				}
 				if !found[key][c.name] {
-					t.Errorf("%s.%s is not classified: say in %s what a client needs for it; see internal/permit", c.dir, c.name, strings.Join(files, " or "))
+					t.Errorf("%s.%s is not classified: say in %s what a client needs for it; see internal/permit", c.dir, c.name, classifier)
 				}
 			}
 		}
