@@ -127,13 +127,12 @@ func Open(cfg Config) (*Manager, error) {
 	m.running.Go(m.deleter.run)
 
 	scheduler := &moveScheduler{
-		cfg:       &m.cfg,
-		lifetime:  m.lifetime,
-		mover:     m.mover,
-		lostNodes: m.lostNodes,
-		report:    m.report,
-		outlook:   &m.outlook,
-		losses:    standing.Losses{},
+		cfg:      &m.cfg,
+		lifetime: m.lifetime,
+		mover:    m.mover,
+		report:   m.report,
+		outlook:  &m.outlook,
+		losses:   standing.Losses{},
 	}
 	m.running.Go(scheduler.run)
 	return m, nil

@@ -206,8 +206,7 @@ func (m *Manager) moveReplica(ctx context.Context, at TopicPartition, from, to r
 	if want := int(t.Config.Replicas); from == 0 && len(p.Replicas) >= want {
 		return fmt.Errorf("%w: %d", ErrEnoughReplicas, want)
 	}
-	pl := newPlanner(m.cfg.Meta.Members(), []metastore.Topic{t})
-	if p.Target == nil && !pl.hasQuorum(&pl.parts[at.Partition], -1) {
+	if p.Target == nil && !hasMajority(m.cfg.Meta.Members(), t, at.Partition) {
 		return ErrNoMajority
 	}
 

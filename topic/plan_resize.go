@@ -105,6 +105,12 @@ func (p *planner) hasQuorum(pp *planPartition, ignore int) bool {
 	return margin > 0
 }
 
+// hasMajority reports whether most replicas of a partition of t are on live nodes.
+func hasMajority(members []metastore.Member, t metastore.Topic, partition uint32) bool {
+	p := newPlanner(members, []metastore.Topic{t})
+	return p.hasQuorum(&p.parts[partition], -1)
+}
+
 // crowding counts the replicas in n's zone, except the one on the node leaving.
 func (p *planner) crowding(pp *planPartition, n, leaving *planNode) (count int) {
 	if n.zone == "" {

@@ -25,12 +25,11 @@ import (
 
 // A moveScheduler starts the moves that the planner wants.
 type moveScheduler struct {
-	cfg       *Config
-	lifetime  context.Context
-	mover     *move.Mover
-	lostNodes func([]metastore.Member) ([]raftlog.NodeID, time.Duration)
-	report    func() status.Report            // of this node
-	outlook   *atomic.Pointer[status.Outlook] // of the last plan; nil unless this node leads the metadata
+	cfg      *Config
+	lifetime context.Context
+	mover    *move.Mover
+	report   func() status.Report            // of this node
+	outlook  *atomic.Pointer[status.Outlook] // of the last plan; nil unless this node leads the metadata
 
 	losses       standing.Losses
 	noRoomInZone *problem.Tracker
@@ -142,6 +141,39 @@ func (s *moveScheduler) plan(memo *planMemo) error {
 		}
 	}
 	return nil
+}
+
+// The defaults of Config.RebuildAfter.
+const (
+	rebuildAfter = 15 * time.Minute
+	// With the 30 s until the dead mark, rebuildDisposableAfter fits twice into two minutes, because a
+	// metadata leader whose process has just started counts from the beginning.
+	rebuildDisposableAfter = 20 * time.Second
+)
+
+// lostNodes returns the members that have been dead for RebuildAfter, and how long
+// to wait for the next one, or 0 if there is none.
+func (s *moveScheduler) lostNodes(members []metastore.Member) (lost []raftlog.NodeID, next time.Duration) {
+	if s.cfg.NoBalance || s.cfg.RebuildAfter < 0 || s.cfg.Meta.ClusterVersion() < since.Resizing {
+		return nil, 0
+	}
+
+	for _, member := range members {
+		if !member.Liveness.Down() {
+			continue
+		}
+
+		after := rebuildAfter
+		if member.Liveness.Disposable {
+			after = rebuildDisposableAfter
+		}
+		if left := cmp.Or(s.cfg.RebuildAfter, after) - s.mover.DeadFor(member.Node); left <= 0 {
+			lost = append(lost, member.Node)
+		} else if next == 0 || left < next {
+			next = max(left, planEvery)
+		}
+	}
+	return lost, next
 }
 
 // usesDisks reports whether the members can report their disks, and a replica has anywhere to go.

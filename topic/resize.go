@@ -3,10 +3,8 @@ package topic
 import (
 	"cmp"
 	"context"
-	"time"
 
 	"github.com/stelelog/stele/internal/reserved"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/admit"
@@ -105,37 +103,4 @@ func (m *Manager) SetReplicas(ctx context.Context, name string, replicas uint32)
 		_ = m.cfg.Meta.CopyReplicas(ctx, store.Incarnation, t.Incarnation)
 	}
 	return t, request.Explain(ctx, err, "set the replicas of %q", name)
-}
-
-// The defaults of Config.RebuildAfter.
-const (
-	rebuildAfter = 15 * time.Minute
-	// With the 30 s until the dead mark, rebuildDisposableAfter fits twice into two minutes, because a
-	// metadata leader whose process has just started counts from the beginning.
-	rebuildDisposableAfter = 20 * time.Second
-)
-
-// lostNodes returns the members that have been dead for RebuildAfter, and how long
-// to wait for the next one, or 0 if there is none.
-func (m *Manager) lostNodes(members []metastore.Member) (lost []raftlog.NodeID, next time.Duration) {
-	if m.cfg.NoBalance || m.cfg.RebuildAfter < 0 || m.cfg.Meta.ClusterVersion() < since.Resizing {
-		return nil, 0
-	}
-
-	for _, member := range members {
-		if !member.Liveness.Down() {
-			continue
-		}
-
-		after := rebuildAfter
-		if member.Liveness.Disposable {
-			after = rebuildDisposableAfter
-		}
-		if left := cmp.Or(m.cfg.RebuildAfter, after) - m.mover.DeadFor(member.Node); left <= 0 {
-			lost = append(lost, member.Node)
-		} else if next == 0 || left < next {
-			next = max(left, planEvery)
-		}
-	}
-	return lost, next
 }
