@@ -14,6 +14,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/local"
 	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/upkeep/gc"
+	"github.com/stelelog/stele/topic/internal/upkeep/planner"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -40,7 +41,7 @@ func (m *Manager) lackOfRoom(node raftlog.NodeID) string {
 	if meta.ClusterVersion() < since.FreeSpace {
 		return ""
 	}
-	return lackOfRoom(meta, m.mover, node)
+	return planner.LackOfRoom(meta, m.mover, node)
 }
 
 // LongerCopyError reports that the old copy of a moved replica was kept, because it has

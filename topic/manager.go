@@ -10,7 +10,6 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
-	"github.com/stelelog/stele/internal/standing"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -30,6 +29,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/upkeep/gc"
 	"github.com/stelelog/stele/topic/internal/upkeep/logcopy"
 	"github.com/stelelog/stele/topic/internal/upkeep/move"
+	"github.com/stelelog/stele/topic/internal/upkeep/planner"
 	"github.com/stelelog/stele/topic/internal/upkeep/repair"
 	"github.com/stelelog/stele/topic/internal/upkeep/retention"
 	"github.com/stelelog/stele/topic/internal/wire"
@@ -126,15 +126,18 @@ func Open(cfg Config) (*Manager, error) {
 	m.running.Go(newReconciler(m).run)
 	m.running.Go(m.deleter.run)
 
-	scheduler := &moveScheduler{
-		cfg:      &m.cfg,
-		lifetime: m.lifetime,
-		mover:    m.mover,
-		report:   m.report,
-		outlook:  &m.outlook,
-		losses:   standing.Losses{},
+	scheduler := &planner.Scheduler{
+		Env:          m.env,
+		Mover:        m.mover,
+		Briefs:       m.cfg.Briefs,
+		Reports:      status.Source{Node: m.cfg.Node, Local: m.report, Call: m.cfg.Caller.Call},
+		Outlook:      &m.outlook,
+		CallTimeout:  m.cfg.CallTimeout,
+		RebuildAfter: m.cfg.RebuildAfter,
+		NoBalance:    m.cfg.NoBalance,
+		NoHandBack:   m.cfg.NoHandBack,
 	}
-	m.running.Go(scheduler.run)
+	m.running.Go(scheduler.Run)
 	return m, nil
 }
 

@@ -15,6 +15,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/local"
 	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/upkeep/move"
+	"github.com/stelelog/stele/topic/internal/upkeep/planner"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -206,7 +207,7 @@ func (m *Manager) moveReplica(ctx context.Context, at TopicPartition, from, to r
 	if want := int(t.Config.Replicas); from == 0 && len(p.Replicas) >= want {
 		return fmt.Errorf("%w: %d", ErrEnoughReplicas, want)
 	}
-	if p.Target == nil && !hasMajority(m.cfg.Meta.Members(), t, at.Partition) {
+	if p.Target == nil && !planner.HasMajority(m.cfg.Meta.Members(), t, at.Partition) {
 		return ErrNoMajority
 	}
 

@@ -1,4 +1,4 @@
-package topic
+package planner
 
 import (
 	"slices"
@@ -105,8 +105,8 @@ func (p *planner) hasQuorum(pp *planPartition, ignore int) bool {
 	return margin > 0
 }
 
-// hasMajority reports whether most replicas of a partition of t are on live nodes.
-func hasMajority(members []metastore.Member, t metastore.Topic, partition uint32) bool {
+// HasMajority reports whether most replicas of a partition of t are on live nodes.
+func HasMajority(members []metastore.Member, t metastore.Topic, partition uint32) bool {
 	p := newPlanner(members, []metastore.Topic{t})
 	return p.hasQuorum(&p.parts[partition], -1)
 }

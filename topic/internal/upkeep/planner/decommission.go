@@ -1,4 +1,4 @@
-package topic
+package planner
 
 import (
 	"math"
@@ -33,9 +33,9 @@ func planDrain(members []metastore.Member, topics []metastore.Topic, node raftlo
 	return p
 }
 
-// lackOfRoom asks the members for their disk space, and says how much to add so that the replicas of
+// LackOfRoom asks the members for their disk space, and says how much to add so that the replicas of
 // a node fit elsewhere. It returns "" if none lacks room.
-func lackOfRoom(meta *metastore.Store, mover *move.Mover, node raftlog.NodeID) string {
+func LackOfRoom(meta *metastore.Store, mover *move.Mover, node raftlog.NodeID) string {
 	disks := mover.Disks(nil, disksWait)
 	p := planDrain(meta.Members(), meta.Topics(), node, disks)
 	p.parts = slices.DeleteFunc(p.parts, func(pp planPartition) bool { return pp.on(node) < 0 })
@@ -45,9 +45,7 @@ func lackOfRoom(meta *metastore.Store, mover *move.Mover, node raftlog.NodeID) s
 	return outlook.Space
 }
 
-// PlannedDrain returns the moves that would empty a node, including those in progress, and the
-// replicas that have no destination. The node may already be draining. Moves to the node count
-// as canceled. Like Planned, it is a pure function.
+// PlannedDrain implements topic.PlannedDrain.
 func PlannedDrain(members []metastore.Member, topics []metastore.Topic, node raftlog.NodeID) Plan {
 	p := planDrain(members, topics, node, nil)
 

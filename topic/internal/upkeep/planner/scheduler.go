@@ -1,8 +1,7 @@
-package topic
+package planner
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -23,13 +22,17 @@ import (
 	"github.com/stelelog/stele/topic/internal/upkeep/move"
 )
 
-// A moveScheduler starts the moves that the planner wants.
-type moveScheduler struct {
-	cfg      *Config
-	lifetime context.Context
-	mover    *move.Mover
-	report   func() status.Report            // of this node
-	outlook  *atomic.Pointer[status.Outlook] // of the last plan; nil unless this node leads the metadata
+// A Scheduler starts the moves that the planner wants. Its settings are those of topic.Config.
+type Scheduler struct {
+	Env          *local.Env
+	Mover        *move.Mover
+	Briefs       *status.Briefs                  // may be nil
+	Reports      status.Source                   // asks the members for their status
+	Outlook      *atomic.Pointer[status.Outlook] // receives that of each plan; nil unless this node leads the metadata
+	CallTimeout  time.Duration
+	RebuildAfter time.Duration
+	NoBalance    bool
+	NoHandBack   bool
 
 	losses       standing.Losses
 	noRoomInZone *problem.Tracker
@@ -49,35 +52,36 @@ const (
 	zoneWait = 30 * time.Second
 )
 
-// run starts planned moves while this node leads the metadata. It plans after every
-// metadata change.
-func (s *moveScheduler) run() {
-	s.noRoomInZone = s.cfg.Problems.Track(problem.NoRoomInZone)
+// Run starts planned moves while this node leads the metadata. It plans after every
+// metadata change, until the manager is closed.
+func (s *Scheduler) Run() {
+	s.losses = standing.Losses{}
+	s.noRoomInZone = s.Env.Problems.Track(problem.NoRoomInZone)
 	defer s.noRoomInZone.End()
 
 	var memo planMemo
-	clock.Loop(s.lifetime, s.cfg.Meta.CaughtUp(), func() clock.Wake {
-		if clock.Sleep(s.lifetime, planAfter, nil) != nil {
+	clock.Loop(s.Env.Life, s.Env.Meta.CaughtUp(), func() clock.Wake {
+		if clock.Sleep(s.Env.Life, planAfter, nil) != nil {
 			return clock.Wake{}
 		}
 
-		_, changed := s.cfg.Meta.Watch()
-		leader, elected := s.cfg.Meta.Leader()
-		members := s.cfg.Meta.Members()
+		_, changed := s.Env.Meta.Watch()
+		leader, elected := s.Env.Meta.Leader()
+		members := s.Env.Meta.Members()
 		lost, nextLost := s.lostNodes(members)
 		wake := clock.Wake{On: changed, Or: elected, After: nextLost}
 
-		if leader != s.cfg.Node {
+		if leader != s.Env.Node {
 			s.losses.Observe(members, lost, time.Now()) // it may be the next leader
-			s.outlook.Store(nil)
+			s.Outlook.Store(nil)
 			s.noRoomInZone.End()
 			memo = planMemo{}
 			return wake
 		}
 
 		wake.After = min(cmp.Or(nextLost, disksEvery), disksEvery)
-		if err := s.plan(&memo); err != nil && s.lifetime.Err() == nil {
-			s.cfg.Logger.Debug("failed to start a replica move or to change a preferred leader", zap.Error(err))
+		if err := s.plan(&memo); err != nil && s.Env.Life.Err() == nil {
+			s.Env.Logger.Debug("failed to start a replica move or to change a preferred leader", zap.Error(err))
 			wake.After = planEvery
 		}
 
@@ -91,8 +95,8 @@ func (s *moveScheduler) run() {
 
 // plan starts the moves that are due. A move rejected as stale is planned again when the newer
 // metadata arrives.
-func (s *moveScheduler) plan(memo *planMemo) error {
-	if s.cfg.Meta.ClusterVersion() < since.Moves {
+func (s *Scheduler) plan(memo *planMemo) error {
+	if s.Env.Meta.ClusterVersion() < since.Moves {
 		return nil
 	}
 
@@ -114,29 +118,29 @@ func (s *moveScheduler) plan(memo *planMemo) error {
 		s.measure(memo, disksWaitBeforeMove)
 	}
 
-	ctx, cancel := clock.CancelAfter(s.lifetime, s.cfg.CallTimeout)
+	ctx, cancel := clock.CancelAfter(s.Env.Life, s.CallTimeout)
 	defer cancel()
-	if err := s.cfg.Meta.Barrier(ctx); err != nil {
+	if err := s.Env.Meta.Barrier(ctx); err != nil {
 		return err
 	}
 
 	moves, leaders = s.planned(memo)
 	for _, c := range leaders {
-		err := s.cfg.Meta.PreferLeader(ctx, c.topic.Incarnation, *c.part, c.leader)
+		err := s.Env.Meta.PreferLeader(ctx, c.topic.Incarnation, *c.part, c.leader)
 		if err != nil && !errors.Is(err, metastore.ErrStale) {
 			return fmt.Errorf("topic: make %v the preferred leader of %s/%d: %w", c.leader, c.topic.Name, c.part.Index, err)
 		}
 	}
 
 	for _, p := range moves {
-		_, err := s.cfg.Meta.StartMove(ctx, p.MoveRequest)
-		from := local.NameOf(s.cfg.Meta, p.From)
-		to := local.NameOf(s.cfg.Meta, p.To)
+		_, err := s.Env.Meta.StartMove(ctx, p.MoveRequest)
+		from := local.NameOf(s.Env.Meta, p.From)
+		to := local.NameOf(s.Env.Meta, p.To)
 		if err != nil && !errors.Is(err, metastore.ErrStale) {
 			return fmt.Errorf("topic: move %s/%d from %s to %s: %w", p.Topic, p.Partition, from, to, err)
 		}
 		if err == nil {
-			s.cfg.Logger.Info("replica move started", zap.String("topic", p.Topic), zap.Uint32("partition", p.Partition),
+			s.Env.Logger.Info("replica move started", zap.String("topic", p.Topic), zap.Uint32("partition", p.Partition),
 				zap.String("from", from), zap.String("to", to), zap.Stringer("for", p.Reason))
 		}
 	}
@@ -153,8 +157,8 @@ const (
 
 // lostNodes returns the members that have been dead for RebuildAfter, and how long
 // to wait for the next one, or 0 if there is none.
-func (s *moveScheduler) lostNodes(members []metastore.Member) (lost []raftlog.NodeID, next time.Duration) {
-	if s.cfg.NoBalance || s.cfg.RebuildAfter < 0 || s.cfg.Meta.ClusterVersion() < since.Resizing {
+func (s *Scheduler) lostNodes(members []metastore.Member) (lost []raftlog.NodeID, next time.Duration) {
+	if s.NoBalance || s.RebuildAfter < 0 || s.Env.Meta.ClusterVersion() < since.Resizing {
 		return nil, 0
 	}
 
@@ -167,7 +171,7 @@ func (s *moveScheduler) lostNodes(members []metastore.Member) (lost []raftlog.No
 		if member.Liveness.Disposable {
 			after = rebuildDisposableAfter
 		}
-		if left := cmp.Or(s.cfg.RebuildAfter, after) - s.mover.DeadFor(member.Node); left <= 0 {
+		if left := cmp.Or(s.RebuildAfter, after) - s.Mover.DeadFor(member.Node); left <= 0 {
 			lost = append(lost, member.Node)
 		} else if next == 0 || left < next {
 			next = max(left, planEvery)
@@ -177,25 +181,25 @@ func (s *moveScheduler) lostNodes(members []metastore.Member) (lost []raftlog.No
 }
 
 // usesDisks reports whether the members can report their disks, and a replica has anywhere to go.
-func (s *moveScheduler) usesDisks() bool {
-	return s.cfg.Meta.ClusterVersion() >= since.FreeSpace && len(s.cfg.Meta.Members()) > 1
+func (s *Scheduler) usesDisks() bool {
+	return s.Env.Meta.ClusterVersion() >= since.FreeSpace && len(s.Env.Meta.Members()) > 1
 }
 
 // lacksDisk reports whether a live member has not reported its disk.
-func (s *moveScheduler) lacksDisk(memo *planMemo) bool {
-	return s.usesDisks() && slices.ContainsFunc(s.cfg.Meta.Members(), func(m metastore.Member) bool {
+func (s *Scheduler) lacksDisk(memo *planMemo) bool {
+	return s.usesDisks() && slices.ContainsFunc(s.Env.Meta.Members(), func(m metastore.Member) bool {
 		_, known := memo.disks[m.Node]
 		return !known && !m.Liveness.Down()
 	})
 }
 
 // measure updates what is known of the members' disks.
-func (s *moveScheduler) measure(memo *planMemo, timeout time.Duration) {
+func (s *Scheduler) measure(memo *planMemo, timeout time.Duration) {
 	if !s.usesDisks() {
 		return
 	}
 
-	disks := s.mover.Disks(memo.disks, timeout)
+	disks := s.Mover.Disks(memo.disks, timeout)
 	sameNodes := maps.EqualFunc(memo.disks, disks, func(_, _ *move.Disk) bool { return true })
 	if !sameNodes || cramped(memo.disks) || cramped(disks) {
 		memo.settled = false
@@ -205,10 +209,10 @@ func (s *moveScheduler) measure(memo *planMemo, timeout time.Duration) {
 }
 
 // measureLag updates which replicas have fallen behind. That matters only while a disk is full.
-func (s *moveScheduler) measureLag(memo *planMemo) {
+func (s *Scheduler) measureLag(memo *planMemo) {
 	var live []status.Member
 	var anyFull, anyZone bool
-	for _, m := range s.cfg.Meta.Members() {
+	for _, m := range s.Env.Meta.Members() {
 		if !m.Liveness.Down() {
 			live = append(live, status.Member{Member: m})
 			anyFull = anyFull || m.Liveness.Impairment == metastore.DiskFull
@@ -221,9 +225,9 @@ func (s *moveScheduler) measureLag(memo *planMemo) {
 		return
 	}
 
-	ctx, cancel := clock.CancelAfter(s.lifetime, disksWait)
+	ctx, cancel := clock.CancelAfter(s.Env.Life, disksWait)
 	defer cancel()
-	status.Source{Node: s.cfg.Node, Local: s.report, Call: s.cfg.Caller.Call}.Gather(ctx, live)
+	s.Reports.Gather(ctx, live)
 
 	leaders := leaderReports{}
 	for _, m := range live {
@@ -277,22 +281,22 @@ func (memo *planMemo) zonesDue(members []metastore.Member, now time.Time) (due [
 }
 
 // planned returns the moves to start now or, once all moves have ended, the preferred leaders to change.
-func (s *moveScheduler) planned(memo *planMemo) (moves []PlannedMove, leaders []leaderChange) {
-	meta := s.cfg.Meta
+func (s *Scheduler) planned(memo *planMemo) (moves []PlannedMove, leaders []leaderChange) {
+	meta := s.Env.Meta
 	changes, _ := meta.TopicChanges(&memo.cursor)
 	members := s.members()
 	policy := planPolicy{
 		shrink:  meta.ClusterVersion() >= since.Resizing,
-		balance: !s.cfg.NoBalance,
-		stuck:   s.mover.StuckMoves(),
+		balance: !s.NoBalance,
+		stuck:   s.Mover.StuckMoves(),
 		disks:   memo.disks,
 		behind:  memo.behind,
 		zoneDue: memo.zonesDue(members, time.Now()),
-		leaders: !s.cfg.NoHandBack && meta.ClusterVersion() >= since.LeaderBalance,
+		leaders: !s.NoHandBack && meta.ClusterVersion() >= since.LeaderBalance,
 	}
 	policy.lost, _ = s.lostNodes(members)
 	policy.delayed = s.losses.Observe(members, policy.lost, time.Now())
-	standings := s.cfg.Briefs.Standings(members)
+	standings := s.Briefs.Standings(members)
 
 	if memo.holdsFor(members, policy) && maps.Equal(memo.standings, standings) {
 		if len(changes) == 0 || (needNoMoves(changes, members, standings, policy) && s.balanced(members, policy)) {
@@ -303,7 +307,7 @@ func (s *moveScheduler) planned(memo *planMemo) (moves []PlannedMove, leaders []
 	p := newPlannerWith(members, standings, meta.Topics())
 	moves = p.run(metastore.MaxMoves, policy).Moves
 	outlook := p.outlook(policy)
-	s.outlook.Store(outlook)
+	s.Outlook.Store(outlook)
 	if err := p.checkZones(policy); err != nil {
 		s.noRoomInZone.Fail(problem.Subject{}, err)
 	} else {
@@ -324,9 +328,9 @@ func (s *moveScheduler) planned(memo *planMemo) (moves []PlannedMove, leaders []
 
 // members returns the members, with every learner marked as an observer: neither has a vote that
 // could keep it from leaving.
-func (s *moveScheduler) members() []metastore.Member {
-	learners := s.cfg.Meta.GroupStatus().Conf.Learners
-	members := slices.Clone(s.cfg.Meta.Members())
+func (s *Scheduler) members() []metastore.Member {
+	learners := s.Env.Meta.GroupStatus().Conf.Learners
+	members := slices.Clone(s.Env.Meta.Members())
 	for i := range members {
 		if slices.Contains(learners, members[i].Replica) {
 			members[i].Liveness.Observer = true
@@ -372,13 +376,13 @@ func needNoMoves(changes []metastore.TopicChange, members []metastore.Member, st
 }
 
 // balanced reports whether the members that accept replicas differ by at most one in what the policy evens out.
-func (s *moveScheduler) balanced(members []metastore.Member, policy planPolicy) bool {
+func (s *Scheduler) balanced(members []metastore.Member, policy planPolicy) bool {
 	var replicas, leaders []uint64
 	for _, member := range members {
 		if !member.Liveness.TakesReplicas() {
 			continue
 		}
-		holds, leads, err := s.cfg.Meta.Load(member.Node)
+		holds, leads, err := s.Env.Meta.Load(member.Node)
 		if err != nil {
 			return false
 		}

@@ -1,11 +1,9 @@
-package topic_test
+package planner
 
 import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/stelelog/stele/topic"
 )
 
 // Under-replicated partitions get replicas before anything else moves.
@@ -34,6 +32,6 @@ func TestPlannedRepairs(t *testing.T) {
 				}
 			}
 		}
-		require.Equal(t, c.want, formatPlan(topic.Planned(ms, ts, c.limit)), name)
+		require.Equal(t, c.want, formatPlan(Planned(ms, ts, c.limit)), name)
 	}
 }

@@ -1,4 +1,9 @@
-package topic
+// Package planner decides which replicas move and which nodes are preferred as leaders. Planning is a
+// pure function of the members, the topics and a policy. A [Scheduler] gathers those on the metadata
+// leader and starts the planned moves, and package move carries them out.
+//
+// Package topic exports [Plan] and its parts as aliases, so their exported fields and methods are public API.
+package planner
 
 import (
 	"cmp"
@@ -8,21 +13,18 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/upkeep/move"
+	"github.com/stelelog/stele/topic/record"
 )
 
 // PlanReason is the purpose of a planned move.
 type PlanReason uint8
 
+// Package topic describes the reasons.
 const (
-	// ForDrain empties a draining node.
-	ForDrain PlanReason = 1
-	// ForBalance evens out replicas across nodes and zones, or relieves a nearly full disk.
+	ForDrain   PlanReason = 1
 	ForBalance PlanReason = 2
-	// ForRepair adds a missing replica after a forced recovery, a raised replica count or the
-	// loss of a node.
-	ForRepair PlanReason = 3
-	// ForShrink removes a surplus replica.
-	ForShrink PlanReason = 4
+	ForRepair  PlanReason = 3
+	ForShrink  PlanReason = 4
 )
 
 func (r PlanReason) String() string {
@@ -50,7 +52,7 @@ type PlannedMove struct {
 // BlockedReplica is a replica on a draining node that has no destination, because every healthy
 // remaining node already holds the partition.
 type BlockedReplica struct {
-	TopicPartition
+	record.TopicPartition
 	Node raftlog.NodeID
 }
 
@@ -60,29 +62,8 @@ type Plan struct {
 	Blocked []BlockedReplica
 }
 
-// Planned decides which replicas should move. It is a pure function, independent of the order
-// of its inputs. It treats moves in progress as finished, so it never plans a move twice and
-// eventually plans none. In order of priority, it:
-//
-//   - adds missing replicas, one at a time, on the least loaded nodes;
-//   - removes surplus replicas, with moves whose To is 0;
-//   - empties draining nodes, onto their replacement or else the least loaded node;
-//   - moves each majority onto members that are not disposable, if there are enough;
-//   - spreads replicas that share a zone; zones outrank load in every choice of node;
-//   - moves replicas from the most to the least loaded node while they differ by two or more.
-//     It prefers the most unevenly spread topic, and moves preferred leaders if the source has
-//     more of those.
-//
-// Partitions whose majority is dead or draining come before all others, and nothing is spread or
-// balanced while replicas move off such nodes. A topic that follows the cluster does not shrink
-// for a member that may be unable to leave; all members but observers count as voters for that.
-//
-// At most limit moves are in progress, not counting stuck ones, and at most one per partition.
-// A partition without a majority on live, reachable nodes does not move. Nothing moves to a
-// node that is dead, impaired or draining, or already holds the partition. A dead node keeps
-// its replicas, since it may return; a Manager rebuilds them after Config.RebuildAfter.
-// A Manager also takes account of what Planned does not know: free disk space, and which
-// disposable members are new or stopping.
+// Planned plans without knowledge of disks, or of which members are new or stopping. The comment of
+// topic.Planned states the rules.
 func Planned(members []metastore.Member, topics []metastore.Topic, limit int) Plan {
 	return newPlanner(members, topics).run(limit, planPolicy{shrink: true, balance: true})
 }

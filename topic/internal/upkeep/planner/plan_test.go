@@ -1,4 +1,4 @@
-package topic_test
+package planner
 
 import (
 	"fmt"
@@ -12,7 +12,7 @@ import (
 
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
-	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/record"
 )
 
 // parseCluster parses the members and topics of a table test:
@@ -60,7 +60,7 @@ func parseCluster(members, topics string) ([]metastore.Member, []metastore.Topic
 }
 
 // formatPlan prints a move as "a/0 1>4 drain" and a blocked replica as "a/1 1!".
-func formatPlan(p topic.Plan) string {
+func formatPlan(p Plan) string {
 	var words []string
 	for _, m := range p.Moves {
 		words = append(words, fmt.Sprintf("%s/%d %d>%d %v", m.Topic, m.Partition, m.From, m.To, m.Reason))
@@ -100,13 +100,13 @@ func TestPlanned(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			ms, ts := parseCluster(c.members, c.topics)
-			require.Equal(t, c.want, formatPlan(topic.Planned(ms, ts, c.limit)))
+			require.Equal(t, c.want, formatPlan(Planned(ms, ts, c.limit)))
 		})
 	}
 }
 
 // begin marks a plan's moves as in progress.
-func begin(ts []metastore.Topic, plan topic.Plan, next *raftlog.ReplicaID) {
+func begin(ts []metastore.Topic, plan Plan, next *raftlog.ReplicaID) {
 	for _, m := range plan.Moves {
 		p := partitionOf(ts, m.Incarnation, m.Partition)
 		*next++
@@ -212,12 +212,12 @@ func TestPlansComeToAnEnd(t *testing.T) {
 		next := raftlog.ReplicaID(1000)
 		ended := false
 		for range 1000 {
-			plan := topic.Planned(ms, ts, metastore.MaxMoves)
+			plan := Planned(ms, ts, metastore.MaxMoves)
 			shuffled := cloneTopics(ts)
 			rng.Shuffle(len(shuffled), func(i, j int) { shuffled[i], shuffled[j] = shuffled[j], shuffled[i] })
 			members := slices.Clone(ms)
 			rng.Shuffle(len(members), func(i, j int) { members[i], members[j] = members[j], members[i] })
-			require.Equal(t, plan, topic.Planned(members, shuffled, metastore.MaxMoves), "the order says nothing")
+			require.Equal(t, plan, Planned(members, shuffled, metastore.MaxMoves), "the order says nothing")
 			for _, m := range plan.Moves {
 				p := partitionOf(ts, m.Incarnation, m.Partition)
 				require.True(t, open[m.To], "to %v", m.To)
@@ -228,7 +228,7 @@ func TestPlansComeToAnEnd(t *testing.T) {
 				require.True(t, drains[m.From] || open[m.From], "a dead node keeps its own")
 			}
 			begin(ts, plan, &next)
-			require.Empty(t, topic.Planned(ms, ts, metastore.MaxMoves).Moves, "planning twice changes nothing")
+			require.Empty(t, Planned(ms, ts, metastore.MaxMoves).Moves, "planning twice changes nothing")
 			var moving []*metastore.Partition
 			for i := range ts {
 				for k := range ts[i].Partitions {
@@ -246,13 +246,13 @@ func TestPlansComeToAnEnd(t *testing.T) {
 		}
 		require.True(t, ended)
 		blocked := map[string]bool{}
-		for _, b := range topic.Planned(ms, ts, metastore.MaxMoves).Blocked {
+		for _, b := range Planned(ms, ts, metastore.MaxMoves).Blocked {
 			blocked[fmt.Sprint(b.TopicPartition, b.Node)] = true
 		}
 		for _, top := range ts {
 			for _, p := range top.Partitions {
 				for _, a := range p.Replicas {
-					at := topic.TopicPartition{Topic: top.Name, Partition: p.Index}
+					at := record.TopicPartition{Topic: top.Name, Partition: p.Index}
 					if is := blocked[fmt.Sprint(at, a.Node)]; is || hasMajority(&p) {
 						require.Equal(t, drains[a.Node], is, "%v on %v", at, a.Node)
 					}
@@ -296,6 +296,6 @@ func TestPlansMoveTheLeast(t *testing.T) {
 			}
 			want += max(0, l-end)
 		}
-		require.Len(t, topic.Planned(ms, ts, 1000).Moves, want)
+		require.Len(t, Planned(ms, ts, 1000).Moves, want)
 	})
 }

@@ -1,4 +1,4 @@
-package topic
+package planner
 
 import (
 	"fmt"

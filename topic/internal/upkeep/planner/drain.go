@@ -1,4 +1,4 @@
-package topic
+package planner
 
 import (
 	"cmp"
@@ -6,6 +6,7 @@ import (
 
 	"github.com/stelelog/stele/internal/standing"
 	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/topic/record"
 )
 
 // minCluster is the number of voters that an unforced decommission must leave, and the most
@@ -233,7 +234,7 @@ func (p *planner) drain(pp *planPartition, limit int) {
 	for place, a := range pp.places {
 		from := p.byID[a.Node]
 		if from.drains && p.destination(pp, from) == nil && !p.expendable(pp, place) {
-			at := TopicPartition{Topic: pp.topic.Name, Partition: pp.part.Index}
+			at := record.TopicPartition{Topic: pp.topic.Name, Partition: pp.part.Index}
 			p.plan.Blocked = append(p.plan.Blocked, BlockedReplica{at, from.id})
 		}
 	}
