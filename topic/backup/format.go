@@ -196,6 +196,10 @@ func readOffset(d *codec.Decoder) storage.Offset {
 
 func readIndex(d *codec.Decoder) int { return int(d.UvarintMax(metastore.MaxClusterPartitions)) }
 
+func readText(d *codec.Decoder) string { return d.String(maxBody) }
+
+func appendAge(b []byte, age time.Duration) []byte { return appendNumbers(b, age.Milliseconds()) }
+
 func readAge(d *codec.Decoder) time.Duration {
 	return time.Duration(d.UvarintMax(uint64(metastore.MaxRetentionAge.Milliseconds()))) * time.Millisecond
 }
@@ -266,43 +270,44 @@ func readHeader(d *codec.Decoder) (h header) {
 	return h
 }
 
-// The keys of the settings in a header.
-const (
-	settingMinLag        = 9
-	settingMaxLag        = 10
-	settingProperties    = 11
-	settingWasCompacted  = 12
-	settingDeduplication = 16
-	settingLag           = 17
-	settingRestarts      = 18
-	settingNeeds         = 19
-)
+// headerSettings lists the settings of a topic that version 1 lacks, by rising key.
+var headerSettings = []headerSetting{
+	newSetting(9, func(h *topicHeader) *time.Duration { return &h.config.MinCompactionLag }, appendAge, readAge),
+	newSetting(10, func(h *topicHeader) *time.Duration { return &h.config.MaxCompactionLag }, appendAge, readAge),
+	newSetting(11, func(h *topicHeader) *string { return &h.config.Properties }, codec.AppendBytes, readText),
+	newSetting(12, func(h *topicHeader) *bool { return &h.wasCompacted }, codec.AppendBool, (*codec.Decoder).Bool),
+	newSetting(16, func(h *topicHeader) *time.Duration { return &h.config.DeduplicationWindow }, appendAge, readAge),
+	newSetting(17, func(h *topicHeader) *int64 { return &h.lag }, binary.AppendVarint, (*codec.Decoder).Varint),
+	newSetting(18, func(h *topicHeader) *bool { return &h.restarts }, codec.AppendBool, (*codec.Decoder).Bool),
+	newSetting(19, func(h *topicHeader) *uint64 { return &h.needs }, binary.AppendUvarint, (*codec.Decoder).Uvarint),
+}
+
+// A headerSetting is a field of a topicHeader that is stored under a key, unless it is zero.
+type headerSetting struct {
+	key   int
+	isSet func(*topicHeader) bool
+	write func([]byte, *topicHeader) []byte
+	read  func(*codec.Decoder, *topicHeader)
+}
+
+func newSetting[T comparable](
+	key int, field func(*topicHeader) *T, write func([]byte, T) []byte, read func(*codec.Decoder) T,
+) headerSetting {
+	var zero T
+	return headerSetting{
+		key:   key,
+		isSet: func(h *topicHeader) bool { return *field(h) != zero },
+		write: func(b []byte, h *topicHeader) []byte { return write(b, *field(h)) },
+		read:  func(d *codec.Decoder, h *topicHeader) { *field(h) = read(d) },
+	}
+}
 
 // appendSettings appends the settings that version 1 lacks, of the topic with index i.
 func (h *topicHeader) appendSettings(b []byte, i int) []byte {
-	age := func(key int, d time.Duration) {
-		if d != 0 {
-			b = appendNumbers(appendNumbers(b, i, key), d.Milliseconds())
+	for _, s := range headerSettings {
+		if s.isSet(h) {
+			b = s.write(appendNumbers(b, i, s.key), h)
 		}
-	}
-
-	age(settingMinLag, h.config.MinCompactionLag)
-	age(settingMaxLag, h.config.MaxCompactionLag)
-	if h.config.Properties != "" {
-		b = codec.AppendBytes(appendNumbers(b, i, settingProperties), h.config.Properties)
-	}
-	if h.wasCompacted {
-		b = codec.AppendBool(appendNumbers(b, i, settingWasCompacted), true)
-	}
-	age(settingDeduplication, h.config.DeduplicationWindow)
-	if h.lag != 0 {
-		b = binary.AppendVarint(appendNumbers(b, i, settingLag), h.lag)
-	}
-	if h.restarts {
-		b = codec.AppendBool(appendNumbers(b, i, settingRestarts), true)
-	}
-	if h.needs != 0 {
-		b = appendNumbers(appendNumbers(b, i, settingNeeds), h.needs)
 	}
 	return b
 }
@@ -319,37 +324,11 @@ func (h *header) readSettings(d *codec.Decoder) {
 		last[0] = i
 		last[1] = key
 
-		c := &h.topics[i].config
-		before := *c
-		switch key {
-		case settingMinLag:
-			c.MinCompactionLag = readAge(d)
-		case settingMaxLag:
-			c.MaxCompactionLag = readAge(d)
-		case settingProperties:
-			c.Properties = d.String(maxBody)
-		case settingWasCompacted:
-			if h.topics[i].wasCompacted = d.Bool(); h.topics[i].wasCompacted {
-				continue
-			}
-		case settingDeduplication:
-			c.DeduplicationWindow = readAge(d)
-		case settingLag:
-			if h.topics[i].lag = d.Varint(); h.topics[i].lag != 0 {
-				continue
-			}
-		case settingRestarts:
-			if h.topics[i].restarts = d.Bool(); h.topics[i].restarts {
-				continue
-			}
-		case settingNeeds:
-			if h.topics[i].needs = d.Uvarint(); h.topics[i].needs != 0 {
-				continue
-			}
+		at := slices.IndexFunc(headerSettings, func(s headerSetting) bool { return s.key == key })
+		if at >= 0 {
+			headerSettings[at].read(d, &h.topics[i])
 		}
-
-		// A valid setting has either changed the configuration or continued the loop.
-		if *c == before {
+		if at < 0 || !headerSettings[at].isSet(&h.topics[i]) {
 			d.Failf("setting %d is unknown or zero", key)
 		}
 	}

@@ -391,7 +391,7 @@ func TestGroupFrameWithMetadata(t *testing.T) {
 }
 
 func TestGoldenLag(t *testing.T) {
-	require.Equal(t, []byte{2, settingLag, 0xd7, 0x04}, (&topicHeader{lag: -300}).appendSettings(nil, 2))
+	require.Equal(t, []byte{2, 17, 0xd7, 0x04}, (&topicHeader{lag: -300}).appendSettings(nil, 2))
 }
 
 func TestGoldenSettingsOfVersion3(t *testing.T) {

@@ -27,8 +27,9 @@ func TestGoldenHeaderWithSettings(t *testing.T) {
 	require.NoError(t, d.End())
 
 	for name, setting := range map[string][]byte{
-		"repeated": {1, settingDeduplication, 1}, "out of order": {0, settingDeduplication, 1},
-		"unknown": {1, 99, 1}, "no such topic": {2, settingDeduplication, 1},
+		"repeated": {1, 16, 1}, "out of order": {0, 16, 1},
+		"unknown": {1, 99, 1}, "no such topic": {2, 16, 1},
+		"zero": {1, 17, 0},
 	} {
 		d := codec.NewDecoder(slices.Concat(body, setting), errMalformed)
 		readHeader(&d)
