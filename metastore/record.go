@@ -2,7 +2,9 @@ package metastore
 
 import (
 	"encoding/binary"
+	"maps"
 	"math"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -125,51 +127,76 @@ func (l load) encode() []byte { return appendUint(appendUint(nil, l.Replicas), l
 
 func (d *decoder) load() load { return load{d.Uvarint(), d.Uvarint()} }
 
-// limitsRecords reports whether c sets a record size limit below the default.
-func (c TopicConfig) limitsRecords() bool {
-	return c.MaxRecordBytes != 0 && c.MaxRecordBytes != MaxRecordBytes
+// configFields lists the fields of a TopicConfig that are stored as numbers. format.go has the layout.
+var configFields = []configField{
+	numberField(1, func(c *TopicConfig) *uint32 { return &c.Partitions }, 1, math.MaxUint32),
+	numberField(2, func(c *TopicConfig) *uint32 { return &c.Replicas }, 1, math.MaxUint32),
+	numberField(3, func(c *TopicConfig) *uint32 { return &c.MaxBatchBytes }, 1, math.MaxUint32),
+	numberField(4, func(c *TopicConfig) *uint32 { return &c.MaxRecordBytes }, 1, math.MaxUint32),
+	numberField(5, func(c *TopicConfig) *time.Duration { return &c.Retention.Age }, time.Millisecond, MaxRetentionAge),
+	numberField(6, func(c *TopicConfig) *int64 { return &c.Retention.Bytes }, 1, MaxRetentionBytes),
+	flagField(7, func(c *TopicConfig) *bool { return &c.Compact }),
+	numberField(8, func(c *TopicConfig) *time.Duration { return &c.TombstoneAge }, time.Millisecond, MaxRetentionAge),
+	numberField(9, func(c *TopicConfig) *time.Duration { return &c.MinCompactionLag }, time.Millisecond, MaxRetentionAge),
+	numberField(10, func(c *TopicConfig) *time.Duration { return &c.MaxCompactionLag }, time.Millisecond, MaxRetentionAge),
+	numberField(16, func(c *TopicConfig) *time.Duration { return &c.DeduplicationWindow }, time.Millisecond, maxDeduplicationWindow),
 }
 
 // fieldProperties is the only config field whose value is not a number.
 const fieldProperties = 11
 
+// A configField converts between a field of a TopicConfig and its stored number.
+type configField struct {
+	id    uint64
+	limit uint64 // of the stored number
+	get   func(*TopicConfig) uint64
+	set   func(*TopicConfig, uint64)
+}
+
+// numberField describes a field that is stored as a multiple of unit, rounded up.
+func numberField[T ~uint32 | ~int64](id uint64, field func(*TopicConfig) *T, unit, limit T) configField {
+	return configField{
+		id:    id,
+		limit: uint64(limit / unit),
+		get:   func(c *TopicConfig) uint64 { return uint64((*field(c) + unit - 1) / unit) },
+		set:   func(c *TopicConfig, v uint64) { *field(c) = T(v) * unit },
+	}
+}
+
+// flagField describes a field that is stored as 1 if it is true.
+func flagField(id uint64, field func(*TopicConfig) *bool) configField {
+	get := func(c *TopicConfig) uint64 {
+		if *field(c) {
+			return 1
+		}
+		return 0
+	}
+	return configField{id: id, limit: 1, get: get, set: func(c *TopicConfig, v uint64) { *field(c) = v == 1 }}
+}
+
+// limitsRecords reports whether c sets a record size limit below the default.
+func (c TopicConfig) limitsRecords() bool {
+	return c.MaxRecordBytes != 0 && c.MaxRecordBytes != MaxRecordBytes
+}
+
 func appendConfig(b []byte, c TopicConfig) []byte {
-	// The index is the field's number in format.go minus one.
-	fields := [...]uint64{
-		0:  uint64(c.Partitions),
-		1:  uint64(c.Replicas),
-		2:  uint64(c.MaxBatchBytes),
-		4:  uint64(c.Retention.rounded().Age.Milliseconds()),
-		5:  uint64(c.Retention.Bytes),
-		7:  ceilMillis(c.TombstoneAge),
-		8:  ceilMillis(c.MinCompactionLag),
-		9:  ceilMillis(c.MaxCompactionLag),
-		15: ceilMillis(c.DeduplicationWindow),
+	if !c.limitsRecords() {
+		c.MaxRecordBytes = 0 // builds from before the field must be able to read the default
 	}
-	if c.Compact {
-		fields[6] = 1
-	}
-	if c.limitsRecords() {
-		fields[3] = uint64(c.MaxRecordBytes)
-	}
-	fields[fieldProperties-1] = uint64(len(c.Properties))
 
-	n := 0
-	for _, v := range fields {
-		if v != 0 {
-			n++
+	values := map[uint64][]byte{}
+	for _, f := range configFields {
+		if v := f.get(&c); v != 0 {
+			values[f.id] = appendUint(nil, v)
 		}
 	}
-	b = appendUint(b, uint64(n))
+	if c.Properties != "" {
+		values[fieldProperties] = []byte(c.Properties)
+	}
 
-	for i, v := range fields {
-		if v != 0 {
-			value := appendUint(nil, v)
-			if i+1 == fieldProperties {
-				value = []byte(c.Properties)
-			}
-			b = append(appendUint(appendUint(b, uint64(i+1)), uint64(len(value))), value...)
-		}
+	b = appendUint(b, uint64(len(values)))
+	for _, id := range slices.Sorted(maps.Keys(values)) {
+		b = codec.AppendBytes(appendUint(b, id), values[id])
 	}
 	return b
 }
@@ -203,47 +230,17 @@ func (d *decoder) config() (c TopicConfig) {
 
 // setConfigField checks the range of the numeric field id and stores its value v in c.
 func (d *decoder) setConfigField(c *TopicConfig, id, v uint64) {
-	if id < 5 && v > math.MaxUint32 {
+	switch at := slices.IndexFunc(configFields, func(f configField) bool { return f.id == id }); {
+	case at < 0:
+		d.Failf("config field %d is not known", id)
+	case v > configFields[at].limit:
 		d.Failf("config field %d is %d", id, v)
+	default:
+		configFields[at].set(c, v)
 	}
 
-	switch id {
-	case 1:
-		c.Partitions = uint32(v)
-	case 2:
-		c.Replicas = uint32(v)
-	case 3:
-		c.MaxBatchBytes = uint32(v)
-	case 4:
-		c.MaxRecordBytes = uint32(v)
-		if !c.limitsRecords() {
-			d.Failf("config field %d is its default", id)
-		}
-	case 5:
-		if v > uint64(MaxRetentionAge.Milliseconds()) {
-			d.Failf("config field %d is %d", id, v)
-		}
-		c.Retention.Age = time.Duration(v) * time.Millisecond
-	case 6:
-		c.Retention.Bytes = int64(v)
-	case 7:
-		c.Compact = true
-		if v != 1 {
-			d.Failf("config field %d is %d", id, v)
-		}
-	case 8, 9, 10:
-		if v > uint64(MaxRetentionAge.Milliseconds()) {
-			d.Failf("config field %d is %d", id, v)
-		}
-		durations := []*time.Duration{&c.TombstoneAge, &c.MinCompactionLag, &c.MaxCompactionLag}
-		*durations[id-8] = time.Duration(v) * time.Millisecond
-	case 16:
-		if v > ceilMillis(maxDeduplicationWindow) {
-			d.Failf("config field %d is %d", id, v)
-		}
-		c.DeduplicationWindow = time.Duration(v) * time.Millisecond
-	default:
-		d.Failf("config field %d is not known", id)
+	if c.MaxRecordBytes == MaxRecordBytes { // see appendConfig
+		d.Failf("config field %d is its default", id)
 	}
 }
 
