@@ -228,10 +228,10 @@ func groupBy(names []string, describe func(i int) string, format string) string 
 // request are tested in topic/auth.
 func TestWhoMayCallWhat(t *testing.T) {
 	unknown := []string{"", "future", "link.future", "member", "member.future", "meta", "meta.future", "topic", "topic.future"}
-	own := []string{fenceReasonMethod, fenceMethod, limitMethod, partMethod, probeMethod, relayMethod, clientMethod, watchMethod,
-		status.Method, status.MethodProblems}
+	own := slices.Collect(maps.Keys(new(Network).rpcTable()))
 	calls := slices.Concat(own, slices.Collect(maps.Keys(allCalls())), unknown)
 	slices.Sort(calls)
+	calls = slices.Compact(calls)
 	streams := slices.Concat([]string{relayMethod, fenceReasonMethod, status.Method, membership.MethodJoin}, unknown)
 
 	kinds := peerKinds()

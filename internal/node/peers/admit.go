@@ -5,7 +5,6 @@ import (
 	"fmt"
 
 	"github.com/stelelog/stele/internal/permit"
-	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -56,26 +55,21 @@ func (n *Network) admit(ctx context.Context, from transport.Peer, method string,
 }
 
 func (n *Network) classify(ctx context.Context, needs *permit.Needs, method string, req []byte) {
-	switch p := n.parts.Load(); method {
-	case probeMethod, fenceReasonMethod, clientMethod, metastore.MethodMirror, status.Method, status.MethodProblems:
+	row, listed := n.rpcs[method]
+	switch p := n.parts.Load(); {
+	case row.users:
 		needs.Anyone()
-	case watchMethod:
-		needs.Anyone()
-	case limitMethod, partMethod: // the call that a part answers was admitted
-		needs.Anyone()
-	case relayMethod, fenceMethod, membership.Method, membership.MethodJoin, membership.MethodPromote, membership.MethodHeartbeat,
-		membership.MethodBacklog, membership.MethodOrder, metastore.MethodConfirm, metastore.MethodStateHash, metastore.MethodSnapshot:
+	case listed:
 		needs.MembersOnly()
-	default:
-		if p == nil {
-			needs.Fail(raftlog.Retry(fmt.Errorf("%w: it is not a member yet", n.cfg.ErrNotReady)))
-			return
-		}
+	case p != nil && method == metastore.MethodPropose:
 		needs.Meta = p.Meta
-		if method == metastore.MethodPropose {
-			metastore.Classify(needs, req)
-		} else {
-			n.cfg.Classify(ctx, needs, method, req)
-		}
+		metastore.Classify(needs, req)
+	case p != nil:
+		needs.Meta = p.Meta
+		n.cfg.Classify(ctx, needs, method, req)
+	case membership.Calls()[method] > 0, metastore.Calls()[method] > 0 && method != metastore.MethodPropose:
+		needs.MembersOnly() // waiting for this node to start would not help
+	default:
+		needs.Fail(raftlog.Retry(fmt.Errorf("%w: it is not a member yet", n.cfg.ErrNotReady)))
 	}
 }

@@ -235,16 +235,16 @@ func (n *Network) handleFenceCode(addr, code string) {
 }
 
 // handleFence handles fenceMethod.
-func (n *Network) handleFence(from transport.Peer, req []byte) ([]byte, error) {
-	if isClient(from.Node) {
-		return nil, raftlog.Refused(fmt.Errorf("stele: %q is a client, and may not call %s", from.Name, fenceMethod))
+func (n *Network) handleFence(_ context.Context, q request) ([]byte, error) {
+	if isClient(q.from.Node) {
+		return nil, raftlog.Refused(fmt.Errorf("stele: %q is a client, and may not call %s", q.from.Name, fenceMethod))
 	}
 	r := n.roster.Load()
-	if len(req) != 8 || r == nil || from.ClusterID != [16]byte(r.cluster) {
-		return nil, raftlog.Refused(fmt.Errorf("stele: malformed %s request from %q", fenceMethod, from.Name))
+	if len(q.body) != 8 || r == nil || q.from.ClusterID != [16]byte(r.cluster) {
+		return nil, raftlog.Refused(fmt.Errorf("stele: malformed %s request from %q", fenceMethod, q.from.Name))
 	}
-	if epoch := binary.BigEndian.Uint64(req); epoch > r.epoch {
-		n.Fence(Fencing{Epoch: r.epoch, Current: epoch, By: from.Name}, from.Addr)
+	if epoch := binary.BigEndian.Uint64(q.body); epoch > r.epoch {
+		n.Fence(Fencing{Epoch: r.epoch, Current: epoch, By: q.from.Name}, q.from.Addr)
 	}
 	return nil, nil
 }

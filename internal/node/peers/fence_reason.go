@@ -70,12 +70,12 @@ func (n *Network) recoveryStatus(from transport.Peer) (status byte, plan [16]byt
 	return statusUnknown, plan
 }
 
-func (n *Network) handleFenceReason(from transport.Peer) ([]byte, error) {
+func (n *Network) handleFenceReason(_ context.Context, q request) ([]byte, error) {
 	var epoch uint64
-	status, plan := n.recoveryStatus(from)
+	status, plan := n.recoveryStatus(q.from)
 	if status != statusUnknown {
 		epoch = n.roster.Load().epoch
-		n.fence.older(from, epoch, status == statusIncluded)
+		n.fence.older(q.from, epoch, status == statusIncluded)
 	}
 	return append(append(binary.BigEndian.AppendUint64(nil, epoch), status), plan[:]...), nil
 }

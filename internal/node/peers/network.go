@@ -108,6 +108,7 @@ type Network struct {
 	Genesis   *membership.Genesis
 
 	cfg           Config
+	rpcs          map[string]rpc
 	roster        atomic.Pointer[roster] // nil before Join
 	parts         atomic.Pointer[Parts]  // nil before Attach
 	genesisErrors sync.Map               // initial member's address -> error of the last genesis request
@@ -128,6 +129,7 @@ type Network struct {
 // New returns the Network of a node that is not yet in a cluster.
 func New(cfg Config) *Network {
 	n := &Network{cfg: cfg, fence: newFence(cfg.Logger, cfg.Problems, cfg.OnFencedPeer), prober: newProber()}
+	n.rpcs = n.rpcTable()
 	n.relay.held = map[relayKey]int{}
 	n.held.maxBytes = cfg.RelayBytes
 	n.held.patience = cfg.CallTimeout
@@ -341,40 +343,66 @@ func (n *Network) HandleCall(ctx context.Context, from transport.Peer, method st
 	return answer, nil
 }
 
-// route passes a call to its handler. direct is false for a call that another node has relayed.
-//
-// The order of the cases decides who may call what: only those after the check of serves are
-// reserved for members and clients. The earlier ones are open to other peers, or check for themselves.
-func (n *Network) route(ctx context.Context, from transport.Peer, direct bool, method string, req []byte) ([]byte, error) {
-	if method == fenceReasonMethod { // its callers fail the epoch check
-		return n.handleFenceReason(from)
-	}
-	if err := n.checkEpoch(from); err != nil {
-		return nil, err
-	}
+// A request is a call that has arrived.
+type request struct {
+	from   transport.Peer
+	direct bool // false if another node has relayed it
+	body   []byte
+}
 
-	if method == fenceMethod {
-		return n.handleFence(from, req)
+// An rpc describes a method. The zero values of callers and users allow the least.
+type rpc struct {
+	callers callers
+	users   bool // a client's credential suffices, whatever the user's rights
+	serve   func(context.Context, request) ([]byte, error)
+}
+
+// callers says which peers may call a method.
+type callers uint8
+
+const (
+	ownCluster callers = iota // members and clients of this cluster, once this node has started
+	anyCluster                // any peer that passes checkEpoch; the handler may check more
+	anyEpoch                  // any peer at all
+)
+
+// rpcTable is the table of methods. Those without a handler go to the component that their prefix names.
+func (n *Network) rpcTable() map[string]rpc {
+	table := map[string]rpc{
+		fenceReasonMethod:      {callers: anyEpoch, users: true, serve: n.handleFenceReason},
+		fenceMethod:            {callers: anyCluster, serve: n.handleFence},
+		membership.Method:      {callers: anyCluster, serve: n.serveGenesis},
+		relayMethod:            {callers: anyCluster, serve: n.relayCall},
+		probeMethod:            {callers: anyCluster, users: true, serve: n.answerProbe},
+		limitMethod:            {callers: anyCluster, users: true, serve: serveLimit},
+		partMethod:             {callers: anyCluster, users: true, serve: n.servePart}, // the call that it answers was admitted
+		clientMethod:           {callers: anyCluster, users: true, serve: n.serveClient},
+		watchMethod:            {callers: ownCluster, users: true, serve: n.answerWatch},
+		status.Method:          {callers: ownCluster, users: true, serve: n.report},
+		status.MethodProblems:  {callers: ownCluster, users: true, serve: n.takeProblems},
+		metastore.MethodMirror: {callers: ownCluster, users: true},
 	}
-	if method == membership.Method {
-		return n.Genesis.HandleCall(ctx, req)
+	if n.cfg.NoRelay {
+		table[relayMethod] = rpc{}
+		table[probeMethod] = rpc{users: true}
+	}
+	return table
+}
+
+// route passes a call to its handler, if the peer may make it. direct is false if another node has relayed it.
+func (n *Network) route(ctx context.Context, from transport.Peer, direct bool, method string, req []byte) ([]byte, error) {
+	row := n.rpcs[method]
+	if row.callers != anyEpoch {
+		if err := n.checkEpoch(from); err != nil {
+			return nil, err
+		}
 	}
 
 	prefix, _, _ := strings.Cut(method, ".")
-	p := n.parts.Load()
-	switch {
-	case method == limitMethod:
-		return nil, nil // the caller only tests whether its transport carries the request
-	case method == partMethod:
-		return n.held.part(req, n.Limit())
-	case method == probeMethod && !n.cfg.NoRelay:
-		return n.answerProbe(from, direct)
-	case method == relayMethod && !n.cfg.NoRelay:
-		return n.relayCall(ctx, from, req)
-	case method == clientMethod && p == nil: // it too has the prefix "member", so it must come first
-		return nil, raftlog.Retry(n.cfg.ErrNotReady)
-	case method == clientMethod:
-		return p.Meta.HandleCall(ctx, raftlog.NodeID(from.Node), metastore.MethodMirror, req)
+	node := raftlog.NodeID(from.Node)
+	switch p := n.parts.Load(); {
+	case row.callers != ownCluster:
+		return row.serve(ctx, request{from, direct, req})
 	case prefix == "member" && p == nil:
 		n.recordContact(from)
 		return membership.Unconfigured(n.cfg.Nonce()), nil
@@ -384,27 +412,38 @@ func (n *Network) route(ctx context.Context, from transport.Peer, direct bool, m
 	case p == nil:
 		n.recordContact(from)
 		return nil, raftlog.Retry(n.cfg.ErrNotReady)
-	case !n.serves(from):
+	case !n.serves(from): // the cases below are for members and clients only
 		return nil, raftlog.Retry(n.cfg.ErrNotReady)
-	case method == watchMethod:
-		return n.answerWatch(ctx, from), nil
-	case method == status.Method:
-		return n.report(from, req)
-	case method == status.MethodProblems:
-		return nil, n.takeProblems(from, req)
-	}
-
-	node := raftlog.NodeID(from.Node)
-	switch prefix {
-	case "meta":
+	case row.serve != nil:
+		return row.serve(ctx, request{from, direct, req})
+	case prefix == "meta":
 		return p.Meta.HandleCall(ctx, node, method, req)
-	case "topic":
+	case prefix == "topic":
 		if err := n.checkHold(from); err != nil {
 			return nil, err
 		}
 		return p.Topics.HandleCall(ctx, node, method, req)
 	}
 	return nil, &metastore.UnsupportedError{Call: method}
+}
+
+func (n *Network) serveGenesis(ctx context.Context, q request) ([]byte, error) {
+	return n.Genesis.HandleCall(ctx, q.body)
+}
+
+// serveLimit does nothing: the caller only tests whether its transport carries the request.
+func serveLimit(context.Context, request) ([]byte, error) { return nil, nil }
+
+func (n *Network) servePart(_ context.Context, q request) ([]byte, error) {
+	return n.held.part(q.body, n.Limit())
+}
+
+func (n *Network) serveClient(ctx context.Context, q request) ([]byte, error) {
+	p := n.parts.Load()
+	if p == nil {
+		return nil, raftlog.Retry(n.cfg.ErrNotReady)
+	}
+	return p.Meta.HandleCall(ctx, raftlog.NodeID(q.from.Node), metastore.MethodMirror, q.body)
 }
 
 // openStream opens a stream to a node; errors carry an outcome.

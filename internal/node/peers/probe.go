@@ -269,24 +269,24 @@ func (n *Network) nameOf(node raftlog.NodeID) string {
 	return peer.Name
 }
 
-// answerProbe responds to a probe. direct is false if it was relayed.
-func (n *Network) answerProbe(from transport.Peer, direct bool) ([]byte, error) {
+// answerProbe responds to a probe.
+func (n *Network) answerProbe(_ context.Context, q request) ([]byte, error) {
 	if n.parts.Load() == nil || notify.Closed(n.watchers.stopping) {
 		return nil, raftlog.Retry(n.cfg.ErrNotReady)
 	}
 	r := n.roster.Load()
 	p := n.prober
-	node := raftlog.NodeID(from.Node)
+	node := raftlog.NodeID(q.from.Node)
 	_, member := r.peer(node)
-	member = member && n.known(from)
+	member = member && n.known(q.from)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	reply := probeReply{node: r.self, disk: p.mu.disk, watchable: true}
-	if isClient(from.Node) && n.serves(from) {
-		p.noteClientLocked(from, direct)
+	if isClient(q.from.Node) && n.serves(q.from) {
+		p.noteClientLocked(q.from, q.direct)
 	}
-	if l := p.mu.links[node]; l != nil && member && direct {
-		p.mu.contacts[node] = contact{from.Process, p.mu.round}
+	if l := p.mu.links[node]; l != nil && member && q.direct {
+		p.mu.contacts[node] = contact{q.from.Process, p.mu.round}
 		if _, done := p.mu.early[node]; (!l.up() || l.stopped) && !done { // it may have just started
 			p.mu.early[node] = true
 			notify.Wake(p.wake)

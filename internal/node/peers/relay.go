@@ -281,24 +281,24 @@ func (n *Network) relayFrame(from transport.Peer, class transport.Class, frame [
 }
 
 // relayCall handles a call in an envelope. It passes the call on at most once.
-func (n *Network) relayCall(ctx context.Context, from transport.Peer, req []byte) ([]byte, error) {
-	e, body, err := unwrap(req)
+func (n *Network) relayCall(ctx context.Context, q request) ([]byte, error) {
+	e, body, err := unwrap(q.body)
 	if err != nil {
 		return nil, err
 	}
 
 	if e.hop == toTarget {
-		origin, err := n.accept(from, e)
+		origin, err := n.accept(q.from, e)
 		if err != nil {
 			return nil, err
 		}
 		return n.deliverCall(ctx, origin, false, e.method, body)
 	}
 	if r := n.roster.Load(); r != nil && e.to == r.self && e.method != relayMethod { // this node is a client's entrance
-		return n.deliverCall(ctx, from, true, e.method, body)
+		return n.deliverCall(ctx, q.from, true, e.method, body)
 	}
 
-	e, addr, err := n.readdress(from, e)
+	e, addr, err := n.readdress(q.from, e)
 	if err != nil {
 		return nil, err
 	}

@@ -1,21 +1,22 @@
 package peers
 
 import (
+	"context"
+
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/raftlog"
-	"github.com/stelelog/stele/transport"
 )
 
 // report returns the node's report. Any client may ask for it, so clients get no error of a handler or
 // state machine, which can hold a record.
-func (n *Network) report(from transport.Peer, req []byte) ([]byte, error) {
-	if string(req) == status.BriefRequest && !isClient(from.Node) {
+func (n *Network) report(_ context.Context, q request) ([]byte, error) {
+	if string(q.body) == status.BriefRequest && !isClient(q.from.Node) {
 		brief := n.cfg.Brief()
 		return status.Report{Facts: brief.Facts, Machines: brief.Machines}.Encode()
 	}
 
 	r := n.cfg.Report()
-	if isClient(from.Node) {
+	if isClient(q.from.Node) {
 		for i := range r.Problems {
 			r.Problems[i].Detail = ""
 		}
@@ -35,11 +36,11 @@ func (n *Network) report(from transport.Peer, req []byte) ([]byte, error) {
 }
 
 // takeProblems replaces the problems of a client.
-func (n *Network) takeProblems(from transport.Peer, req []byte) error {
-	r, err := status.Decode(req)
+func (n *Network) takeProblems(_ context.Context, q request) ([]byte, error) {
+	r, err := status.Decode(q.body)
 	if err != nil {
-		return raftlog.Refused(err)
+		return nil, raftlog.Refused(err)
 	}
-	n.cfg.Problems.SetClient(from.User, from.Node, r.Problems)
-	return nil
+	n.cfg.Problems.SetClient(q.from.User, q.from.Node, r.Problems)
+	return nil, nil
 }

@@ -141,20 +141,20 @@ func (w *watchers) remove(node uint64) {
 }
 
 // answerWatch returns the response to a watch: when this node stops, or else after watchTime.
-func (n *Network) answerWatch(ctx context.Context, from transport.Peer) []byte {
+func (n *Network) answerWatch(ctx context.Context, q request) ([]byte, error) {
 	w := &n.watchers
 	announcement := probeReply{node: n.roster.Load().self}
 	if notify.Closed(w.stopping) {
-		w.remove(from.Node) // this call is its confirmation
-		return announcement.encode()
+		w.remove(q.from.Node) // this call is its confirmation
+		return announcement.encode(), nil
 	}
 
-	w.add(from.Node)
+	w.add(q.from.Node)
 	if clock.Sleep(ctx, watchTime, w.stopping) == nil && notify.Closed(w.stopping) {
-		return announcement.encode()
+		return announcement.encode(), nil
 	}
-	w.remove(from.Node)
-	return nil
+	w.remove(q.from.Node)
+	return nil, nil
 }
 
 // AnnounceClose tells the clients and the other members to send this node no more calls. It waits up to

@@ -13,7 +13,7 @@ import (
 )
 
 // A constant is declared at the top level of a file.
-type constant struct{ dir, name, typ, literal string }
+type constant struct{ dir, name, typ string }
 
 func constantsOf(t *testing.T, root, file string) (all []constant) {
 	parsed, err := parser.ParseFile(token.NewFileSet(), file, nil, parser.SkipObjectResolution)
@@ -28,7 +28,7 @@ func constantsOf(t *testing.T, root, file string) (all []constant) {
 		for _, spec := range block.Specs {
 			v := spec.(*ast.ValueSpec)
 			if len(v.Values) > 0 { // otherwise it repeats the one before
-				c.typ, c.literal = "", types.ExprString(v.Values[0])
+				c.typ = ""
 			}
 			if v.Type != nil {
 				c.typ = types.ExprString(v.Type)
@@ -69,19 +69,14 @@ func TestEveryRequestIsClassified(t *testing.T) {
 		"topic/queue queuestate.Kind": "topic/queue/classify.go",
 		store + "stores op":           store + "stores/classify.go",
 		store + "schedulestate op":    store + "schedulestate/classify.go",
-		"methods":                     "internal/node/peers/admit.go", // those of package topic have their rights in its table
 	}
-	method := regexp.MustCompile(`^"((meta|member|link|fence|status)\.[a-z.]+|genesis)"$`)
 	noRequest := regexp.MustCompile(`^(typeVersion\d+|typeConfirms)$`)
 
 	root, found := filepath.Join("..", "..", ".."), map[string]map[string]bool{}
-	for _, pkg := range []string{"topic", "metastore", "membership", "internal/node", "internal/status"} {
+	for _, pkg := range []string{"topic", "metastore"} {
 		for _, file := range sources(t, root, pkg) {
 			for _, c := range constantsOf(t, root, file) {
 				key := c.dir + " " + c.typ
-				if c.typ == "" && method.MatchString(c.literal) {
-					key = "methods"
-				}
 				classifier := classifiers[key]
 				if classifier == "" || noRequest.MatchString(c.name) {
 					continue
