@@ -9,18 +9,6 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// Calls maps each RPC method of this package to the cluster version that introduced it.
-func Calls() map[string]uint64 {
-	return map[string]uint64{
-		Method:          1,
-		MethodJoin:      2,
-		MethodPromote:   2,
-		MethodHeartbeat: 2,
-		MethodBacklog:   2,
-		MethodOrder:     2,
-	}
-}
-
 // OlderForm converts a request encoded by this build to the encoding of an older cluster
 // version. ok is false if that version has no different encoding. It does not modify req.
 func OlderForm(version uint64, method string, req []byte) (older []byte, ok bool) {

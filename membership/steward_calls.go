@@ -14,33 +14,59 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
+// rpcTable gives each method the cluster version that introduced it, and its handler.
+var rpcTable = map[string]struct {
+	since uint64
+	serve func(s *Steward, ctx context.Context, req []byte) ([]byte, error)
+}{
+	Method:          {1, nil}, // Genesis serves it
+	MethodJoin:      {2, (*Steward).handleJoin},
+	MethodPromote:   {2, handleMember(MethodPromote)},
+	MethodHeartbeat: {2, handleMember(MethodHeartbeat)},
+	MethodBacklog:   {2, (*Steward).handleBacklog},
+	MethodOrder:     {2, (*Steward).order},
+}
+
+// Calls maps each RPC method of this package to the cluster version that introduced it.
+func Calls() map[string]uint64 {
+	versions := map[string]uint64{}
+	for method, row := range rpcTable {
+		versions[method] = row.since
+	}
+	return versions
+}
+
 // HandleCall handles a membership request from a member or a joining node. It is safe for
 // concurrent use and may be called before Run. It waits only for the metadata, never for the
 // calling node.
 func (s *Steward) HandleCall(ctx context.Context, method string, req []byte) ([]byte, error) {
-	var reply Reply
-	var err error
-	switch method {
-	case MethodBacklog:
-		return s.handleBacklog(ctx, req)
-	case MethodOrder:
-		return s.order(ctx, req)
-	case MethodJoin:
-		var j JoinRequest
-		if j, err = DecodeJoinRequest(req); err != nil {
-			return nil, decodeError(method, err)
-		}
-		reply, err = s.join(ctx, j)
-	case MethodPromote, MethodHeartbeat:
-		var m MemberRequest
-		if m, err = DecodeMemberRequest(req); err != nil {
-			return nil, decodeError(method, err)
-		}
-		reply, err = s.serve(ctx, method, m)
-	default:
-		err = &metastore.UnsupportedError{Call: method}
+	serve := rpcTable[method].serve
+	if serve == nil {
+		return nil, &metastore.UnsupportedError{Call: method}
 	}
+	return serve(s, ctx, req)
+}
 
+func (s *Steward) handleJoin(ctx context.Context, req []byte) ([]byte, error) {
+	j, err := DecodeJoinRequest(req)
+	if err != nil {
+		return nil, decodeError(MethodJoin, err)
+	}
+	return encodeResult(s.join(ctx, j))
+}
+
+// handleMember returns the handler of a method whose request is a MemberRequest.
+func handleMember(method string) func(*Steward, context.Context, []byte) ([]byte, error) {
+	return func(s *Steward, ctx context.Context, req []byte) ([]byte, error) {
+		m, err := DecodeMemberRequest(req)
+		if err != nil {
+			return nil, decodeError(method, err)
+		}
+		return encodeResult(s.serve(ctx, method, m))
+	}
+}
+
+func encodeResult(reply Reply, err error) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}

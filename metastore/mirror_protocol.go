@@ -173,7 +173,7 @@ func decodeMirrorUpdate(b []byte) (*mirrorUpdate, error) {
 }
 
 // serveMirror serves MethodMirror.
-func (s *Store) serveMirror(ctx context.Context, request []byte) ([]byte, error) {
+func (s *Store) serveMirror(ctx context.Context, _ raftlog.NodeID, request []byte) ([]byte, error) {
 	if len(request) > 0 && request[0] > mirrorVersion {
 		return nil, &UnsupportedError{Call: MethodMirror}
 	}

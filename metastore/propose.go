@@ -406,33 +406,36 @@ func (s *Store) proposeWith(ctx context.Context, c command, propose func(context
 // MethodPropose is the call that forwards a command to the leader.
 const MethodPropose = "meta.propose"
 
+// rpcTable gives each method the cluster version that introduced it, and its handler.
+var rpcTable = map[string]struct {
+	since uint64
+	serve func(s *Store, ctx context.Context, from raftlog.NodeID, request []byte) ([]byte, error)
+}{
+	MethodPropose:   {1, (*Store).servePropose},
+	MethodConfirm:   {since.Proofs, (*Store).serveConfirm},
+	MethodStateHash: {since.StateHashes, (*Store).serveStateHash},
+	MethodMirror:    {since.Mirrors, (*Store).serveMirror},
+	MethodSnapshot:  {2, nil}, // a stream
+}
+
 // Calls maps this package's call and stream methods to the cluster version that introduced
 // them.
 func Calls() map[string]uint64 {
-	return map[string]uint64{
-		MethodPropose:   1,
-		MethodSnapshot:  2,
-		MethodConfirm:   since.Proofs,
-		MethodStateHash: since.StateHashes,
-		MethodMirror:    since.Mirrors,
+	versions := map[string]uint64{}
+	for method, row := range rpcTable {
+		versions[method] = row.since
 	}
+	return versions
 }
 
 // HandleCall serves a call from another node's store. It never forwards the call. It returns an
 // error if the request is invalid, or an *UnsupportedError if this build does not support it.
 func (s *Store) HandleCall(ctx context.Context, from raftlog.NodeID, method string, request []byte) ([]byte, error) {
-	switch method {
-	case MethodPropose:
-		return s.servePropose(ctx, from, request)
-	case MethodConfirm:
-		return s.serveConfirm(ctx, from, request)
-	case MethodMirror:
-		return s.serveMirror(ctx, request)
-	case MethodStateHash:
-		return s.serveStateHash(ctx, from, request)
-	default:
+	serve := rpcTable[method].serve
+	if serve == nil {
 		return nil, &UnsupportedError{Call: method}
 	}
+	return serve(s, ctx, from, request)
 }
 
 // servePropose handles MethodPropose.
