@@ -100,7 +100,7 @@ func (s *Service) Internals() access.Transactions[Tx] {
 
 func (s *Service) newPool() access.Pool[Tx] {
 	p := &pool{
-		limiter:  s.host.Overload().NewLimiter(s.env.Life, "the commit of transactions"),
+		limiter:  s.host.Overload().NewCommitLimiter(s.env.Life, "the commit of transactions"),
 		calls:    make(semaphore, maxCalls),
 		running:  make(semaphore, maxRunning),
 		tries:    make(semaphore, maxTries),

@@ -52,6 +52,14 @@ func (m *Monitor) NewLimiter(life context.Context, what string) *Limiter {
 	return l
 }
 
+// NewCommitLimiter is NewLimiter for the commits of transactions, whose records are delivered after the call.
+func (m *Monitor) NewCommitLimiter(life context.Context, what string) *Limiter {
+	l := m.NewLimiter(life, what)
+	l.timed.rule.delivers = true
+	l.untimed.rule.delivers = true
+	return l
+}
+
 // classOf returns the class of calls with or without a deadline.
 func (l *Limiter) classOf(timed bool) *class {
 	if timed {

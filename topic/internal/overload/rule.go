@@ -24,6 +24,7 @@ import (
 //   - Wait for a longer collapse where calls are slow. Dozens of senders then keep less than 70% of the capacity.
 //   - Count a slow call only as far as the limit was in use. Slow syncs then do less harm, but a producer's limit stays
 //     too high while the limits of its partitions hold the calls back.
+//   - Prolong every probe until its calls are as fast as before. If the disks have become slower, that sheds more calls.
 //   - Cut when calls are late and raise otherwise, as TCP does. Tight deadlines then look like overload.
 
 const (
@@ -83,6 +84,8 @@ type collapse struct {
 type rule struct {
 	collapse
 
+	delivers bool // a call that has succeeded causes further writes, which pass no limiter
+
 	limit     float64 // 0 while there is none
 	slowStart bool    // no call has met a queue since the queues were drained
 	probing   int     // the round trips that a probe has yet to measure; only a fraction of the limit is used until then
@@ -96,6 +99,7 @@ type rule struct {
 	betterResult  time.Duration // the shorter of the last two such calls
 
 	started       time.Time // when the limit began
+	firstRound    time.Time // when the first round of the last probe ended
 	drained       time.Time // when the limit or the last round of a probe began
 	needed        time.Time // when a call last had to wait
 	ended         time.Time // when a call last succeeded or was late
@@ -229,8 +233,11 @@ func (r *rule) succeeded(c call, now time.Time) {
 	if r.endsRound(c) {
 		if r.probing == probeRounds {
 			r.fastest = 0
+			r.firstRound = now
 		}
-		r.probing--
+		if r.probing > 1 || !r.awaitsDeliveries(now, took) {
+			r.probing--
+		}
 		r.slowStart = true
 		r.drained = now
 	}
@@ -256,6 +263,17 @@ func (r *rule) endsRound(c call) bool {
 	// Calls that other limiters admit can keep the load up, so the time is bounded too.
 	after := c.admitted.Sub(r.drained)
 	return (after >= 0 && c.load <= r.places()) || after > r.typical
+}
+
+// awaitsDeliveries reports whether the last round of a probe must be repeated, given the latency of its call.
+// Deliveries keep the disks busy for some rounds after the calls that caused them. A probe that ended meanwhile
+// would take their queue for slow disks.
+func (r *rule) awaitsDeliveries(now time.Time, took time.Duration) bool {
+	queued := min(took, r.fastest) > 2*usualFactor*r.fastestLately.value()
+
+	// The disks may really have become slower, and then no round is ever fast.
+	hasTime := now.Sub(r.firstRound)+took < r.typical
+	return r.delivers && queued && hasTime
 }
 
 // late accounts for a call that missed its deadline, or that its caller canceled after waiting for some time.

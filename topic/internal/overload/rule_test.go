@@ -157,6 +157,40 @@ func TestAProbeThatMeetsACheckpointIsNotTheLast(t *testing.T) {
 	}
 }
 
+func TestAProbeWaitsForDeliveries(t *testing.T) {
+	const timeout = 2 * time.Second
+	for name, c := range map[string]struct {
+		delivers  bool
+		busyFor   time.Duration // calls are slow for so long
+		longest   time.Duration // of the probe
+		lowTarget bool
+	}{
+		"deliveries drain":        {true, timeout * 3 / 4, timeout, true},
+		"the disks became slower": {true, time.Hour, timeout + timeout/8, false},
+		"nothing is delivered":    {false, time.Hour, timeout / 4, false},
+	} {
+		r, began := inProbe(t, timeout)
+		r.delivers = c.delivers
+		r.fastestLately.add(began, time.Millisecond)
+
+		now := began
+		for r.probing > 0 {
+			took := time.Millisecond
+			if now.Sub(began) < c.busyFor {
+				took = timeout / 8
+			}
+
+			call := r.begin(now, timeout)
+			now = now.Add(took)
+			r.end(call)
+			r.succeeded(call, now)
+		}
+
+		assert.LessOrEqual(t, now.Sub(began), c.longest, name)
+		assert.Equal(t, c.lowTarget, r.target(call{timeout: timeout}) < timeout/2, name)
+	}
+}
+
 func TestALimitThatBeginsBehindAQueueMeasuresAgain(t *testing.T) {
 	const timeout = 2 * time.Second
 	r := new(rule)
