@@ -263,7 +263,8 @@ func (s *Store) List(ctx context.Context, prefix string, cfg ListConfig) (Page, 
 // is added meanwhile. An error ends the iteration.
 func (s *Store) All(ctx context.Context, prefix string) iter.Seq2[Entry, error] {
 	return func(yield func(Entry, error) bool) {
-		for after, more := "", true; more; more = after != "" {
+		after := ""
+		for {
 			page, err := s.List(ctx, prefix, ListConfig{After: after})
 			if err != nil {
 				yield(Entry{}, err)
@@ -273,6 +274,10 @@ func (s *Store) All(ctx context.Context, prefix string) iter.Seq2[Entry, error] 
 				if !yield(e, nil) {
 					return
 				}
+			}
+
+			if page.Next == "" {
+				return
 			}
 			after = page.Next
 		}

@@ -241,7 +241,9 @@ func (h *Handle) tryEach(ctx context.Context, nodes []storage.NodeID, s *search)
 	firstLead := headStartOf(ctx).duration()
 	var held time.Duration // how long the budget has delayed the next attempt, which counts as its head start
 
-	for asked, ended := 0, 0; ended < len(nodes); {
+	asked := 0
+	ended := 0
+	for ended < len(nodes) {
 		var turn <-chan time.Time
 		if asked < len(nodes) {
 			node := nodes[asked]
@@ -318,7 +320,14 @@ func (h *Handle) tryEach(ctx context.Context, nodes []storage.NodeID, s *search)
 	return nil, false
 }
 
-func (h *Handle) attempt(ctx context.Context, node storage.NodeID, q request, size Size, waits bool, timeout time.Duration) ([]byte, error) {
+func (h *Handle) attempt(
+	ctx context.Context,
+	node storage.NodeID,
+	q request,
+	size Size,
+	waits bool,
+	timeout time.Duration,
+) ([]byte, error) {
 	s := h.service
 	if node != s.env.Node {
 		bulk, end := h.sizes.begin(size, waits)
