@@ -17,7 +17,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
@@ -56,7 +55,7 @@ type rig struct {
 
 func withRig(t *testing.T, test func(*rig), configure ...func(*stele.Config)) {
 	virtual.Test(t, func(t *testing.T) {
-		r := &rig{Fixture: feature.On(t, nil), net: transport.NewNetwork(1, clock.System())}
+		r := &rig{Fixture: feature.On(t, nil), net: transport.NewNetwork(1, nil)}
 		configure = append(configure, func(cfg *stele.Config) { cfg.Tick = 100 * time.Millisecond })
 		connect := func(name, _ string) transport.Transport { return observed{r.net.Transport(name + ":1"), r} }
 		r.Cluster = topictest.StartOn(t, 3, connect, configure...)

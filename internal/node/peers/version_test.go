@@ -8,7 +8,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
@@ -60,7 +59,7 @@ func TestEveryCallOfAnOlderNode(t *testing.T) {
 		newNetwork().coded(&metastore.UnsupportedError{Call: "any"}),
 	} {
 		virtual.Test(t, func(t *testing.T) {
-			net := transport.NewNetwork(1, clock.System())
+			net := transport.NewNetwork(1, nil)
 			old := &olderNode{refusal: refusal}
 			n := newNetwork()
 			n.Transport = net.Transport("new:1")

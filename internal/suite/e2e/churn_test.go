@@ -20,7 +20,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/internal/testkit/virtual"
@@ -58,7 +57,7 @@ type churnCluster struct {
 
 func startChurn(t *testing.T, dir string) *churnCluster {
 	c := &churnCluster{t: t, dir: dir, registry: prometheus.NewRegistry()}
-	net := transport.NewNetwork(1, clock.System())
+	net := transport.NewNetwork(1, nil)
 	net.SetFaults(transport.Faults{MinLatency: 200 * time.Microsecond, MaxLatency: 2 * time.Millisecond})
 	var peers []stele.Peer
 	for i := range 3 {

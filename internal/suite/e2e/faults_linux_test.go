@@ -18,7 +18,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/transport"
 )
@@ -68,7 +67,7 @@ func TestARealDiskFillsUp(t *testing.T) {
 	if !*realDisk {
 		t.Skip("say -real.disk")
 	}
-	network := transport.NewNetwork(1, clock.System())
+	network := transport.NewNetwork(1, nil)
 	var peers []stele.Peer
 	for i := range 3 {
 		peers = append(peers, stele.Peer{Name: fmt.Sprintf("n%d", i+1), Addr: fmt.Sprintf("n%d:1", i+1)})

@@ -17,7 +17,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/transport"
@@ -45,7 +44,7 @@ func TestPebbleChild(t *testing.T) {
 	if os.Getenv(pebbleChild) == "" {
 		t.Skip("runs in a child process")
 	}
-	network := transport.NewNetwork(1, clock.System())
+	network := transport.NewNetwork(1, nil)
 	var peers []stele.Peer
 	for i := range 3 {
 		peers = append(peers, stele.Peer{Name: fmt.Sprintf("n%d", i+1), Addr: fmt.Sprintf("n%d:1", i+1)})

@@ -26,7 +26,6 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/invariant"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/virtual"
@@ -102,7 +101,7 @@ func New(opts Options) *Cluster {
 		opts.Faults = transport.Faults{MinLatency: 200 * time.Microsecond, MaxLatency: 2 * time.Millisecond}
 	}
 	c := &Cluster{
-		Net:     transport.NewNetwork(opts.Seed, clock.System()),
+		Net:     transport.NewNetwork(opts.Seed, nil),
 		opts:    opts,
 		history: newHistory(),
 		begun:   time.Now(),
