@@ -227,7 +227,7 @@ func (c *Consumer) loseLocked(k *claim) {
 // checkLeaseLocked loses all claims if the lease has ended. A timer calls it too, but
 // may be late in a process that was suspended.
 func (c *Consumer) checkLeaseLocked() {
-	if !now().Before(c.mu.lease) {
+	if !time.Now().Before(c.mu.lease) {
 		for _, k := range c.mu.claims {
 			c.loseLocked(k)
 		}

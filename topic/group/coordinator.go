@@ -144,7 +144,7 @@ func (c *coordinator) announce(command groupstate.Request) {
 
 // heartbeat renews a session, then waits for its assignment to change after r.Revision.
 func (c *coordinator) heartbeat(ctx context.Context, r groupstate.Request) ([]byte, error) {
-	began := now()
+	began := time.Now()
 	for first := true; ; first = false {
 		var out groupstate.Response
 		var changed <-chan struct{}
@@ -161,7 +161,7 @@ func (c *coordinator) heartbeat(ctx context.Context, r groupstate.Request) ([]by
 
 			// Only the arrival of the request shows that the member is alive. Later wake-ups do not.
 			if first {
-				s.heard = now()
+				s.heard = time.Now()
 			}
 			if r.Revision < s.revision || r.Revision > g.Revision {
 				out.Group = g.Assignment(m.ID)
@@ -170,7 +170,7 @@ func (c *coordinator) heartbeat(ctx context.Context, r groupstate.Request) ([]by
 			hold = m.Timeout / heartbeatsPerSession
 		})
 
-		left := hold - now().Sub(began)
+		left := hold - time.Since(began)
 		switch {
 		case changed == nil:
 			return nil, groupstate.ErrNotMember
@@ -230,7 +230,7 @@ func (c *coordinator) expire() (commands []groupstate.Request, wait time.Duratio
 			return g == nil || len(g.Members) == 0
 		})
 
-		at := now()
+		at := time.Now()
 		for g := range state.Groups() {
 			if len(g.Members) == 0 {
 				continue
@@ -270,10 +270,10 @@ func (c *coordinator) deletions() (commands []groupstate.Request) {
 
 			since, ok := c.vacant[g.Revision]
 			if !ok {
-				since = now()
+				since = time.Now()
 			}
 			vacant[g.Revision] = since
-			if now().Sub(since) >= vacantAge {
+			if time.Since(since) >= vacantAge {
 				commands = append(commands, groupstate.Request{Op: groupstate.OpDelete, Group: g.Name, Revision: g.Revision})
 			}
 		}

@@ -83,7 +83,7 @@ func (r *roster) wake(id groupstate.MemberID) {
 func (r *roster) session(id groupstate.MemberID) *session {
 	s := r.sessions[id]
 	if s == nil {
-		s = &session{heard: now(), revision: r.revision}
+		s = &session{heard: time.Now(), revision: r.revision}
 		r.sessions[id] = s
 	}
 	return s

@@ -68,9 +68,6 @@ func (s *Service) Stats() Stats {
 	}
 }
 
-// now measures leases, which must not follow steps of the node's wall clock.
-func now() time.Time { return time.Now() }
-
 // The system topic whose partitions hold the groups.
 const (
 	systemTopic      = groupstate.SystemTopic

@@ -114,7 +114,7 @@ func (c *Consumer) keepSession(known groupstate.Revision) {
 func (c *Consumer) watchLease() *time.Timer {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return time.AfterFunc(c.mu.lease.Sub(now()), func() {
+	return time.AfterFunc(time.Until(c.mu.lease), func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.checkLeaseLocked()
@@ -138,7 +138,7 @@ func (c *Consumer) heartbeat(ctx context.Context, known groupstate.Revision) (gr
 	// The attempt must time out before ctx, so that the next one tries another node.
 	ctx, cancel := clock.CancelAfter(ctx, q.Timeout+interval/4)
 	defer cancel()
-	sent := now()
+	sent := time.Now()
 	b, err := c.service.source.Call(request.WithListening(ctx), q)
 	if err != nil {
 		return 0, err

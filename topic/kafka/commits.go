@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -201,7 +202,7 @@ func (k *coordinator) commitAs(ctx context.Context, who identity, r groupstate.R
 	code = k.with(ctx, r.Group, func(live *liveGroup) (code int16) {
 		g = live
 		vacant = len(live.members) == 0
-		if m, code = g.check(now(), who); code != 0 {
+		if m, code = g.check(time.Now(), who); code != 0 {
 			return code
 		}
 		if g.phase == assigning || g.phase == fencing {
@@ -225,7 +226,7 @@ func (k *coordinator) commitAs(ctx context.Context, who identity, r groupstate.R
 
 	defer k.update(g, func() {
 		m.commits--
-		m.heard = now()
+		m.heard = time.Now()
 	})
 
 	if r.ID != 0 {
@@ -236,7 +237,7 @@ func (k *coordinator) commitAs(ctx context.Context, who identity, r groupstate.R
 
 	k.update(g, func() {
 		if g.holder == r.ID && g.unsaved == nil { // another node has taken over
-			g.remove(now(), errNotCoordinator, everyone)
+			g.remove(time.Now(), errNotCoordinator, everyone)
 		}
 	})
 

@@ -114,7 +114,7 @@ func (s *server) serveConn(socket net.Conn) {
 		ctx:      ctx,
 		calls:    make(chan *call, commitDepth),
 		answered: make(chan struct{}, 1),
-		loginBy:  now().Add(loginTimeout),
+		loginBy:  time.Now().Add(loginTimeout),
 		identity: Access{Addr: socket.RemoteAddr(), Via: auth.Kafka},
 		gate:     s.node.Internals().Gate,
 	}
@@ -173,7 +173,7 @@ func (c *conn) mustLogIn() bool {
 }
 
 func (c *conn) readWithin(d time.Duration) {
-	deadline := now().Add(d)
+	deadline := time.Now().Add(d)
 	if c.mustLogIn() {
 		deadline = c.loginBy
 	}
@@ -308,12 +308,12 @@ func (c *call) readFrame(size int) (*local.Buffer, error) {
 		c.frames.put(buf)
 		buf = larger
 
-		began := now() // waiting for memory does not count against the client
+		began := time.Now() // waiting for memory does not count against the client
 		c.readWithin(left)
 		if err := c.reading.do(buf.Bytes[have:], func(b []byte) (int, error) { return io.ReadFull(c.in, b) }); err != nil {
 			return nil, err
 		}
-		left -= now().Sub(began)
+		left -= time.Since(began)
 	}
 	return buf, nil
 }
@@ -346,7 +346,7 @@ func (c *call) respond() error {
 }
 
 func (c *conn) write(frame []byte) error {
-	_ = c.socket.SetWriteDeadline(now().Add(transferTimeout))
+	_ = c.socket.SetWriteDeadline(time.Now().Add(transferTimeout))
 	return c.writing.do(frame, c.socket.Write)
 }
 

@@ -152,7 +152,7 @@ func (k *coordinator) with(ctx context.Context, name string, f func(*liveGroup) 
 
 	g := &liveGroup{name: name, wake: make(chan struct{}, 1), done: make(chan struct{})}
 	if stored != nil {
-		g.membership = restore(now(), stored.Roster)
+		g.membership = restore(time.Now(), stored.Roster)
 	}
 
 	restored := len(g.members) > 0
@@ -198,7 +198,7 @@ func (k *coordinator) awaitRelease(ctx context.Context, name string) {
 // so that one that never learns its ID delays nobody.
 func (k *coordinator) inviteLocked(group, id string, expires time.Time) {
 	if len(k.invited) >= maxInvited {
-		at := now()
+		at := time.Now()
 		maps.DeleteFunc(k.invited, func(_ uint64, t time.Time) bool {
 			return t.Before(at) || len(k.invited) > maxInvited/2 // its client starts over
 		})
@@ -210,7 +210,7 @@ func (k *coordinator) inviteLocked(group, id string, expires time.Time) {
 func (k *coordinator) redeemLocked(group, id string) bool {
 	key := maphash.Comparable(k.seed, [2]string{group, id})
 	defer delete(k.invited, key)
-	return now().Before(k.invited[key])
+	return time.Now().Before(k.invited[key])
 }
 
 // update calls f unless g has ended, and reports whether it did.
@@ -227,7 +227,7 @@ func (k *coordinator) update(g *liveGroup, f func()) bool {
 
 // settleLocked follows a change of g. A group without members ends.
 func (k *coordinator) settleLocked(g *liveGroup) {
-	wait := g.tick(now())
+	wait := g.tick(time.Now())
 
 	k.room += g.size
 	g.size = 0
@@ -265,16 +265,16 @@ func (k *coordinator) keep(g *liveGroup, holder groupstate.MemberID) {
 	}()
 
 	var err error
-	for renewed := now(); err == nil; {
+	for renewed := time.Now(); err == nil; {
 		var roster *groupstate.Roster
 		if !k.update(g, func() { roster = g.unsaved }) {
 			if holder != 0 { // if this fails, the lease expires
-				_ = k.callBefore(now().Add(leaseRenewal), groupstate.Request{Op: groupstate.OpLeave, Group: g.name, ID: holder})
+				_ = k.callBefore(time.Now().Add(leaseRenewal), groupstate.Request{Op: groupstate.OpLeave, Group: g.name, ID: holder})
 			}
 			return
 		}
 
-		switch began := now(); {
+		switch began := time.Now(); {
 		case roster != nil:
 			if holder, err = k.publish(g.name, holder, roster); err == nil {
 				renewed = began
@@ -304,7 +304,7 @@ func (k *coordinator) keep(g *liveGroup, holder groupstate.MemberID) {
 		code = errGroupMaxSizeReached
 	}
 
-	k.update(g, func() { g.remove(now(), code, everyone) })
+	k.update(g, func() { g.remove(time.Now(), code, everyone) })
 	if k.lifetime.Err() == nil {
 		k.log.Warn("cannot coordinate a consumer group", zap.String("group", g.name), zap.Error(err))
 	}
@@ -372,7 +372,7 @@ func (k *coordinator) unlisted(ctx context.Context, name string, roster *groupst
 }
 
 func (k *coordinator) callBefore(deadline time.Time, r groupstate.Request) error {
-	ctx, cancel := withTimeout(k.lifetime, deadline.Sub(now()))
+	ctx, cancel := withTimeout(k.lifetime, time.Until(deadline))
 	defer cancel()
 	_, err := k.call(ctx, r)
 	return err

@@ -66,7 +66,7 @@ func newDirectory(host access.Broker) *directory {
 // recent returns a view that is at most routeAge old.
 func (d *directory) recent(ctx context.Context) (*view, error) {
 	v := d.current.Load()
-	if now().Sub(v.made) < routeAge {
+	if time.Since(v.made) < routeAge {
 		return v, nil
 	}
 	return d.after(ctx, v.round)
@@ -110,7 +110,7 @@ func (d *directory) after(ctx context.Context, round uint64) (*view, error) {
 		return nil, raftlog.Retry(ctx.Err())
 	}
 
-	v := old.next(members, reports, now())
+	v := old.next(members, reports, time.Now())
 	d.current.Store(v)
 	return v, nil
 }

@@ -81,7 +81,7 @@ func (c *epochCache) find(meta *metastore.Store, partitions []ext.Partition) (lo
 		c.sweepAt = 2 * len(c.lookups)
 	}
 
-	at := now()
+	at := time.Now()
 	for _, p := range partitions {
 		l := c.lookups[p]
 		if l == nil {
@@ -106,7 +106,7 @@ func (s *server) lookUpEpoch(l *epochLookup) {
 	again := func(err error) bool {
 		s.epochs.mu.Lock()
 		defer s.epochs.mu.Unlock()
-		return request.Transient(err) && now().Sub(l.wanted) < outageMemory
+		return request.Transient(err) && time.Since(l.wanted) < outageMemory
 	}
 	err := request.Retrier{Again: again}.Do(s.lifetime, func() error {
 		at, err := fetch.Resume(s.lifetime, s.host, l.partition, ext.Position{})
@@ -132,7 +132,7 @@ func (l *epochLookup) await(ctx context.Context) partitionEpoch {
 	default:
 	}
 
-	ctx, cancel := withTimeout(ctx, l.patience.Sub(now()))
+	ctx, cancel := withTimeout(ctx, time.Until(l.patience))
 	defer cancel()
 	select {
 	case <-l.done:

@@ -51,7 +51,7 @@ func (c *call) fetch(ctx context.Context, req *kmsg.FetchRequest, resp *kmsg.Fet
 	}
 
 	wait := min(max(millis(req.MaxWaitMillis), 0), maxFetchWait)
-	deadline := now().Add(wait)
+	deadline := time.Now().Add(wait)
 	ctx, cancel := withTimeout(ctx, wait+requestTimeout)
 	defer cancel()
 
@@ -65,7 +65,7 @@ func (c *call) fetch(ctx context.Context, req *kmsg.FetchRequest, resp *kmsg.Fet
 	for {
 		urgent, need := c.readAll(ctx, parts, limit, &buf.Bytes)
 		size := len(buf.Bytes)
-		left := deadline.Sub(now())
+		left := time.Until(deadline)
 		enough := need == 0 && counted+size >= min(int(req.MinBytes), limit)
 		due = due || urgent || enough || left <= 0 || ctx.Err() != nil || c.charged.wanted()
 		if due && need == 0 && counted == 0 {

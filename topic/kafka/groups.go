@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -79,7 +80,7 @@ func (c *call) describeGroup(ctx context.Context, out *kmsg.DescribeGroupsRespon
 	}
 
 	// Exporters ask the broker that listed the group, which need not be its coordinator.
-	if stored := restore(now(), g.Roster); len(stored.members) > 0 {
+	if stored := restore(time.Now(), g.Roster); len(stored.members) > 0 {
 		stored.describe(out)
 		return false, nil
 	}

@@ -149,7 +149,7 @@ func (r *refusals) note(topic string, in kmsg.ProduceRequestTopicPartition) {
 	if r.first == nil || len(r.first) >= maxRefusals {
 		r.first = map[stream]refused{}
 	}
-	r.first[s] = refused{sequence, now()}
+	r.first[s] = refused{sequence, time.Now()}
 }
 
 // overtakes reports whether a batch follows one that was refused and has not been repeated.
@@ -158,7 +158,7 @@ func (r *refusals) overtakes(topic string, in kmsg.ProduceRequestTopicPartition)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	first, ok := r.first[s]
-	if ok && sequence > first.sequence && now().Sub(first.at) < refusalMemory {
+	if ok && sequence > first.sequence && time.Since(first.at) < refusalMemory {
 		return true
 	}
 	delete(r.first, s)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
@@ -80,7 +81,7 @@ func (c *conn) acceptToken(token []byte) error {
 
 // logIn checks a SASL message. The error holds nothing of it, since any part may be a secret.
 func (c *conn) logIn(message []byte) error {
-	ctx, cancel := withTimeout(c.ctx, c.loginBy.Sub(now()))
+	ctx, cancel := withTimeout(c.ctx, time.Until(c.loginBy))
 	defer cancel()
 	check := c.checkPassword
 	if c.mechanism == saslBearer {

@@ -9,6 +9,7 @@ import (
 	"math"
 	"net"
 	"slices"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -109,13 +110,13 @@ func (c *call) joinGroup(ctx context.Context, req *kmsg.JoinGroupRequest, resp *
 		case need > max(k.room, 0):
 			return errGroupMaxSizeReached
 		case req.MemberID == "" && m.Instance == "" && req.Version >= 4:
-			k.inviteLocked(req.Group, m.ID, now().Add(m.SessionTimeout))
+			k.inviteLocked(req.Group, m.ID, time.Now().Add(m.SessionTimeout))
 			resp.MemberID = m.ID
 			return errMemberIDRequired
 		}
 
 		group = g
-		return g.join(now(), m, req.ProtocolType)
+		return g.join(time.Now(), m, req.ProtocolType)
 	})
 	if resp.ErrorCode != 0 {
 		return
@@ -125,7 +126,7 @@ func (c *call) joinGroup(ctx context.Context, req *kmsg.JoinGroupRequest, resp *
 	select {
 	case *resp = <-reply:
 	case <-ctx.Done():
-		k.update(group, func() { group.abandon(now(), reply) })
+		k.update(group, func() { group.abandon(time.Now(), reply) })
 		resp.ErrorCode = errNotCoordinator
 	}
 }
@@ -182,7 +183,7 @@ func (c *call) syncGroup(ctx context.Context, req *kmsg.SyncGroupRequest, resp *
 		if need > max(c.coordinator.room, 0) {
 			return errGroupMaxSizeReached
 		}
-		return g.sync(now(), req, reply)
+		return g.sync(time.Now(), req, reply)
 	})
 	if resp.ErrorCode != 0 {
 		return
@@ -210,7 +211,7 @@ func (c *call) heartbeat(req *kmsg.HeartbeatRequest) {
 	}
 
 	beat := func(g *liveGroup) int16 {
-		return g.heartbeat(now(), identityOf(req.MemberID, req.InstanceID, req.Generation))
+		return g.heartbeat(time.Now(), identityOf(req.MemberID, req.InstanceID, req.Generation))
 	}
 	if code, ok := c.coordinator.withLive(req.Group, beat); ok && code == 0 {
 		return
@@ -234,7 +235,7 @@ func (c *call) leaveGroup(ctx context.Context, req *kmsg.LeaveGroupRequest, resp
 		for _, m := range req.Members {
 			out := kmsg.LeaveGroupResponseMember{MemberID: m.MemberID, InstanceID: m.InstanceID}
 			if !c.coordinator.redeemLocked(req.Group, m.MemberID) {
-				out.ErrorCode = g.leave(now(), m.MemberID, identityOf("", m.InstanceID, 0).instance)
+				out.ErrorCode = g.leave(time.Now(), m.MemberID, identityOf("", m.InstanceID, 0).instance)
 			}
 			resp.Members = append(resp.Members, out)
 		}

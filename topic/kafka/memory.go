@@ -211,7 +211,7 @@ func (c *claim) wanted() bool {
 // evict applies rule 4.
 func (m *memory) evict() {
 	var stalled []*conn
-	at := now()
+	at := time.Now()
 	m.mu.Lock()
 	for c := range m.claims {
 		if c.by.reading.stalled(at) || c.by.writing.stalled(at) {
@@ -233,7 +233,7 @@ type transfer struct {
 func (t *transfer) do(b []byte, f func([]byte) (int, error)) error {
 	defer t.began.Store(nil)
 	for chunk := range slices.Chunk(b, chunkBytes) {
-		t.began.Store(new(now()))
+		t.began.Store(new(time.Now()))
 		if _, err := f(chunk); err != nil {
 			return err
 		}

@@ -97,7 +97,7 @@ func (c *call) metadata(ctx context.Context, req *kmsg.MetadataRequest, resp *km
 // awaitLeaders returns a fresh view, if possible one in which all partitions of the
 // topics have leaders. Topics may be nil.
 func (c *call) awaitLeaders(ctx context.Context, topics []*metastore.Topic) *view {
-	for began := now(); ; {
+	for began := time.Now(); ; {
 		v, err := c.directory.fresh(ctx)
 		if err != nil {
 			return c.directory.current.Load()
@@ -106,13 +106,13 @@ func (c *call) awaitLeaders(ctx context.Context, topics []*metastore.Topic) *vie
 		leaderless := slices.ContainsFunc(topics, func(t *metastore.Topic) bool {
 			return t != nil && slices.ContainsFunc(t.Partitions, func(p metastore.Partition) bool { return v.leaders[p.Group].node == 0 })
 		})
-		if last := c.directory.outage.Load(); !leaderless || (last != nil && now().Sub(*last) < outageMemory) {
+		if last := c.directory.outage.Load(); !leaderless || (last != nil && time.Since(*last) < outageMemory) {
 			return v
 		}
 
 		// Remember the outage, so that the next requests do not each wait for an election.
-		if now().Sub(began) >= electionWait {
-			c.directory.outage.Store(new(now()))
+		if time.Since(began) >= electionWait {
+			c.directory.outage.Store(new(time.Now()))
 			return v
 		}
 

@@ -203,9 +203,6 @@ func (s *server) serve(ctx context.Context, l net.Listener, closeListener func()
 // and resumes producers.
 func (s *server) atVersion5() bool { return s.env.Meta.ClusterVersion() >= since.KafkaState }
 
-// now measures deadlines and sessions, which must not follow the node's wall clock.
-func now() time.Time { return time.Now() }
-
 func withTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
 	return clock.CancelAfter(ctx, d)
 }

@@ -187,18 +187,18 @@ func (d *deletions) note(name string) {
 	if d.at == nil {
 		d.at = map[string]time.Time{}
 	}
-	if now().Sub(d.swept) >= deletionMemory {
-		maps.DeleteFunc(d.at, func(_ string, at time.Time) bool { return now().Sub(at) >= deletionMemory })
-		d.swept = now()
+	if time.Since(d.swept) >= deletionMemory {
+		maps.DeleteFunc(d.at, func(_ string, at time.Time) bool { return time.Since(at) >= deletionMemory })
+		d.swept = time.Now()
 	}
-	d.at[name] = now()
+	d.at[name] = time.Now()
 }
 
 func (d *deletions) recent(name string) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	at, ok := d.at[name]
-	return ok && now().Sub(at) < deletionMemory
+	return ok && time.Since(at) < deletionMemory
 }
 
 func (c *call) deleteTopics(ctx context.Context, req *kmsg.DeleteTopicsRequest, resp *kmsg.DeleteTopicsResponse) {
@@ -223,7 +223,7 @@ func (c *call) deleteTopics(ctx context.Context, req *kmsg.DeleteTopicsRequest, 
 	if req.TimeoutMillis > 0 {
 		patience = min(patience, millis(req.TimeoutMillis))
 	}
-	ctx = archiving.WithDeadline(ctx, now().Add(patience))
+	ctx = archiving.WithDeadline(ctx, time.Now().Add(patience))
 	c.each(ctx, len(resp.Topics), func(i int) {
 		out := &resp.Topics[i]
 		out.ErrorCode, out.ErrorMessage = adminResult(c.deleteTopic(ctx, out))

@@ -300,7 +300,7 @@ func (p *pool) collect() {
 
 // commitFirst makes the first non-blocking commit of a batch, and closes answered when the next batch may leave.
 func (p *pool) commitFirst(b *commitBatch, answered chan<- struct{}) {
-	began := now()
+	began := time.Now()
 	r := p.send(b, txnstate.OpOffer)
 	p.tries.release()
 	if !r.mayHaveCommitted() {
@@ -309,7 +309,7 @@ func (p *pool) commitFirst(b *commitBatch, answered chan<- struct{}) {
 		return
 	}
 
-	p.shareWait.observe(now().Sub(began))
+	p.shareWait.observe(time.Since(began))
 	p.finish(b, r)
 	if len(b.members) > 1 {
 		// Yield to the callers, whose next transactions would otherwise just miss the next commit.

@@ -92,12 +92,12 @@ func (t *Transactor) step(ctx context.Context, records []group.Record, f func(*T
 	tx := t.Begin()
 	defer tx.Abort()
 
-	began := now()
+	began := time.Now()
 	output := tx.output
 	all := len(records)
 	limit := t.service.env.Admit.Limit
 
-	for ; len(records) > 0 && output.Size() < limit.Quarter(runSize) && now().Sub(began) < runTime; records = records[1:] {
+	for ; len(records) > 0 && output.Size() < limit.Quarter(runSize) && time.Since(began) < runTime; records = records[1:] {
 		// Under a message limit, f may get the record again (see below), so its changes must not last.
 		original := records[0].Record
 		if limit.Half(MaxSize) < MaxSize {
@@ -143,8 +143,6 @@ func (t *Transactor) salvage(ctx context.Context, tx *Tx, failure error) error {
 func (t *Transactor) commitWhenRoom(ctx context.Context, tx *Tx) error {
 	return request.Retrier{Again: request.On(ErrBacklogFull)}.Do(ctx, func() error { return tx.Commit(ctx) })
 }
-
-func now() time.Time { return time.Now() }
 
 // Transform joins a consumer group, calls [Transactor.Run], and leaves the group.
 func (s *Service) Transform(ctx context.Context, cfg group.Config, f Func) error {

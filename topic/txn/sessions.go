@@ -108,7 +108,7 @@ func (s *sessions) choose() (best ext.Partition, t *Transactor) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	at := now()
+	at := time.Now()
 	least := -1
 	for i := 0; i < len(s.all) && least != 0; i++ {
 		h := s.homes[s.all[i]]
@@ -139,7 +139,7 @@ func (s *sessions) choose() (best ext.Partition, t *Transactor) {
 func (s *sessions) mayTryAnother(refusals int) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	at := now()
+	at := time.Now()
 	return refusals < len(s.all) && slices.ContainsFunc(s.all, func(p ext.Partition) bool { return !at.Before(s.homes[p].shunned) })
 }
 
@@ -155,7 +155,7 @@ func (s *sessions) release(at ext.Partition, t *Transactor, err error) {
 
 	failed := err != nil && raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown
 	if failed || errors.Is(err, ErrBacklogFull) {
-		h.shunned = now().Add(shunTime)
+		h.shunned = time.Now().Add(shunTime)
 	}
 	if i := slices.Index(s.all, at); failed && i >= 0 { // the others come first from now on
 		s.all = append(slices.Delete(s.all, i, i+1), at)

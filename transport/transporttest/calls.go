@@ -127,7 +127,7 @@ func callDeadlines(t *check, net Network) {
 	})
 
 	for _, allowed := range []time.Duration{time.Hour, 0} {
-		begun := now()
+		begun := time.Now()
 		ctx := t.ctx
 		cancel := context.CancelFunc(func() {})
 		want := transport.DefaultCallTimeout
@@ -142,7 +142,7 @@ func callDeadlines(t *check, net Network) {
 
 		// The timeout starts at some time during the call, however slow the machine is.
 		earliest := begun.Add(want - deadlineRounding)
-		latest := now().Add(want + deadlineRounding)
+		latest := time.Now().Add(want + deadlineRounding)
 		require.WithinRange(t, next(t, deadlines), earliest, latest, "the handler's deadline, for a timeout of %v", want)
 	}
 }

@@ -112,7 +112,7 @@ func (c *check) supervise(f func()) {
 		}
 
 		c.mu.Lock()
-		quiet := now().Sub(c.mu.returned)
+		quiet := time.Since(c.mu.returned)
 		c.mu.Unlock()
 		if quiet >= hangTimeout {
 			c.reportHang()
@@ -131,7 +131,7 @@ func (c *check) enter(method string) (leave func()) {
 	return func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.mu.returned = now()
+		c.mu.returned = time.Now()
 		c.mu.running[method]--
 		if c.mu.running[method] == 0 {
 			delete(c.mu.running, method)
@@ -188,5 +188,3 @@ func put[T any](t *check, c chan<- T, v T) {
 	case <-t.ctx.Done():
 	}
 }
-
-func now() time.Time { return time.Now() }

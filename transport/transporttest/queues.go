@@ -26,9 +26,9 @@ const (
 func sendBurst(t *check, from *node, to string, class transport.Class, data []byte) {
 	var took [burstFrames]time.Duration
 	for i := range took {
-		begun := now()
+		begun := time.Now()
 		from.Send(to, class, data)
-		took[i] = now().Sub(begun)
+		took[i] = time.Since(begun)
 		if took[i] >= longestPause {
 			require.FailNow(t, "Send blocked for "+took[i].String())
 		}
@@ -111,9 +111,9 @@ func fullQueueDelaysNothing(class transport.Class) func(*check, Network) {
 		flood(t, a, b.Addr(), class, data)
 		sendToOther(data)
 
-		flooded := now()
+		flooded := time.Now()
 		eventually(t, "all frames reach another peer, which needs a queue of its own", func() bool { return len(c.frames) == sent })
-		require.Less(t, now().Sub(flooded), longestPause, "the frames for another peer waited for the stalled one")
+		require.Less(t, time.Since(flooded), longestPause, "the frames for another peer waited for the stalled one")
 
 		for _, other := range classes() {
 			if other != class {
@@ -122,9 +122,9 @@ func fullQueueDelaysNothing(class transport.Class) func(*check, Network) {
 		}
 		eventually(t, "the other classes arrive, which need queues of their own", func() bool { return len(b.frames) == 2 })
 
-		begun := now()
+		begun := time.Now()
 		require.NoError(t, a.Close())
-		require.Less(t, now().Sub(begun), longestPause, "Close must drop queued frames, and not wait for the peer")
+		require.Less(t, time.Since(begun), longestPause, "Close must drop queued frames, and not wait for the peer")
 	}
 }
 

@@ -399,7 +399,7 @@ func writeUntilError(t *check, s transport.Stream, written *atomic.Int64) error 
 func streamIntroduced(t *check, net Network) {
 	a, b := two(t, net, func(n *node) {
 		n.stream = func(ctx context.Context, from transport.Peer, method string, _ transport.Stream) error {
-			if deadline, ok := ctx.Deadline(); ok && deadline.Sub(now()) < 30*time.Minute {
+			if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < 30*time.Minute {
 				t.Errorf("the handler's deadline is earlier than that of OpenStream")
 			}
 			put(t, n.frames, frame{from: from, data: []byte(method)})

@@ -67,12 +67,12 @@ func Run(t *testing.T, s Suite) {
 				t.Skip("correct the earlier failures first")
 			}
 
-			begun := now()
+			begun := time.Now()
 			failure := s.verify(t, sub, realTimeout)
 			if failure == "" {
 				return
 			}
-			took := now().Sub(begun)
+			took := time.Since(begun)
 			wasted.Add(int64(took))
 
 			sentence := fmt.Sprintf("the transport fails the check %q: %s", sub.name, failure)
