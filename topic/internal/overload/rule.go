@@ -12,7 +12,7 @@ import (
 //   - A limit starts only after a collapse, in which most calls are late for some time, and none is as fast as usual.
 //   - It starts so low that the queues drain. The first calls then show the latency without queues.
 //   - It moves towards the load at which calls take their target time, which leaves room for that latency.
-//   - It ends when no call has had to wait for some time.
+//   - It ends when no call has had to wait for some time, or none has succeeded or been late.
 //
 // model_test.go compares the rule with having no limit. These rules lost there:
 //
@@ -93,6 +93,7 @@ type rule struct {
 	limited   int     // those of them that count against the limit
 
 	fastest       time.Duration // of the successful calls since the queues were drained; 0 if there is none
+	probed        time.Duration // the best round of the last probe; 0 if this limit has had none
 	fastestLately recentMin     // of the successful calls, with or without a limit
 	latest        time.Duration // of the last successful call
 	lastResult    time.Duration // of the last call that has succeeded or was late
@@ -234,7 +235,9 @@ func (r *rule) succeeded(c call, now time.Time) {
 		if r.probing == probeRounds {
 			r.fastest = 0
 			r.firstRound = now
+			r.probed = took
 		}
+		r.probed = min(r.probed, took)
 		if r.probing > 1 || !r.awaitsDeliveries(now, took) {
 			r.probing--
 		}
@@ -272,7 +275,7 @@ func (r *rule) awaitsDeliveries(now time.Time, took time.Duration) bool {
 	queued := min(took, r.fastest) > 2*usualFactor*r.fastestLately.value()
 
 	// The disks may really have become slower, and then no round is ever fast.
-	hasTime := now.Sub(r.firstRound)+took < r.typical
+	hasTime := now.Sub(r.firstRound)+took < min(r.typical, probeInterval/4)
 	return r.delivers && queued && hasTime
 }
 
@@ -328,6 +331,7 @@ func (r *rule) start(now time.Time) {
 	r.probing = 0
 	r.excess = min(r.excess, 2*fewestLate)
 	r.fastest = 0
+	r.probed = 0
 	r.started = now
 	r.drained = now
 	r.needed = now
@@ -358,7 +362,10 @@ func (r *rule) target(c call) time.Duration {
 	if r.fastest == 0 {
 		return max(time.Duration(highest), 1)
 	}
-	return max(time.Duration(min(max(lowest, spread*float64(r.fastest)), highest)), 1)
+
+	// Most calls may be much slower than the fastest even without a queue, as when they go to a slower disk.
+	room := max(spread*r.fastest, usualFactor*r.probed)
+	return max(time.Duration(min(max(lowest, float64(room)), highest)), 1)
 }
 
 // adjust moves the limit by the latency of a limited call.
@@ -399,7 +406,9 @@ func (r *rule) adjust(c call, took, target time.Duration) {
 func (r *rule) relax(now time.Time) {
 	switch {
 	case r.limit == 0:
-	case now.Sub(r.needed) > r.maxWait()+time.Second:
+	case max(now.Sub(r.needed), now.Sub(r.ended)) > r.maxWait()+time.Second:
+		// Under overload, calls keep waiting, and others keep succeeding or being late. Calls that hang, or that fail
+		// for their own reasons, would otherwise hold the limit down.
 		r.limit = 0
 		r.excess = 0
 	case r.timeout.value() == noTimeout && now.Sub(r.newestLimited) >= max(onset, 2*r.latest):

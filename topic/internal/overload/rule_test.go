@@ -191,6 +191,22 @@ func TestAProbeWaitsForDeliveries(t *testing.T) {
 	}
 }
 
+func TestALongTimeoutDoesNotProlongAProbe(t *testing.T) {
+	const timeout = 10 * time.Second
+	r, began := inProbe(t, timeout)
+	r.delivers = true
+	r.fastestLately.add(began, time.Millisecond)
+
+	now := began
+	for r.probing > 0 {
+		c := r.begin(now, timeout)
+		now = now.Add(25 * time.Millisecond)
+		r.end(c)
+		r.succeeded(c, now)
+	}
+	require.Less(t, now.Sub(began), probeInterval/2)
+}
+
 func TestALimitThatBeginsBehindAQueueMeasuresAgain(t *testing.T) {
 	const timeout = 2 * time.Second
 	r := new(rule)

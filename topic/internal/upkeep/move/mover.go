@@ -254,7 +254,7 @@ func (mv *Mover) isDead(node storage.NodeID) (d time.Duration, dead bool) {
 func (mv *Mover) step(w *moveWork) {
 	ctx, cancel := clock.CancelAfter(mv.Env.Life, moveTry)
 	defer cancel()
-	now := mv.Env.Clock.Now()
+	now := mv.Env.Clock.Now() // as in noteDead
 	defer func() { w.commit = w.r.Group.Status().Commit }()
 
 	place := w.r.Where()
