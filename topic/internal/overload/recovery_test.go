@@ -109,7 +109,7 @@ func TestALimitEndsIfEveryCallFailsForItsOwnReason(t *testing.T) {
 
 func TestACallThatHangsUntilALateDeadlineHoldsBackNoOther(t *testing.T) {
 	share := shareAfterStall(t, func(at time.Duration) plannedCall {
-		if at > stallEnds-time.Second && at < stallEnds && at/(10*time.Millisecond)%5 == 0 {
+		if at > stallEnds-time.Second && at < stallEnds {
 			return plannedCall{takes: time.Hour, timeout: 100 * time.Second}
 		}
 		return plannedCall{takes: 20 * time.Millisecond, timeout: 100 * time.Second, cancels: true}
