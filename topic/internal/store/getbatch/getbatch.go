@@ -32,6 +32,9 @@ const (
 	pauseRatio = 40
 	// batchPause is the longest pause, which follows a batch that has timed out or a read that was as slow.
 	batchPause = pauseRatio * batchTimeout
+	// maxExcused is how many failed batches in a row can go without a pause. Each needs pauseRatio earlier successes.
+	// A busy machine now and then makes a few batches look as if they waited for a slow disk.
+	maxExcused = 4
 )
 
 // A Batcher reads the keys of one store, whose items have the type T. It is safe for concurrent use.
@@ -45,6 +48,7 @@ type Batcher[T any] struct {
 	mu          sync.Mutex
 	open        *batch[T] // not sent yet, or nil
 	pausedUntil time.Time
+	successes   int // of batches, less those that have excused a failure
 }
 
 type batch[T any] struct {
@@ -176,7 +180,27 @@ func (g *Batcher[T]) send(b *batch[T]) {
 	switch {
 	case err == nil && len(items) == len(b.keys):
 		b.items.Store(&items)
-	case b.ctx.Err() == nil: // a caller that has left says nothing about the next batch
+		g.noteSuccess()
+	case b.ctx.Err() != nil: // a caller that has left says nothing about the next batch
+	case !g.excuseFailure():
 		g.pause(pauseRatio * time.Since(began))
 	}
+}
+
+func (g *Batcher[T]) noteSuccess() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.successes = min(g.successes+1, maxExcused*pauseRatio)
+}
+
+// excuseFailure reports whether enough batches have succeeded to make up for one that has failed.
+func (g *Batcher[T]) excuseFailure() bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.successes < pauseRatio {
+		return false
+	}
+
+	g.successes -= pauseRatio
+	return true
 }

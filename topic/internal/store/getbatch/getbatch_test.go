@@ -137,6 +137,28 @@ func TestABadKeyFailsOnlyItsCallAndPausesBatching(t *testing.T) {
 	})
 }
 
+func TestOnlyFrequentFailuresPauseBatching(t *testing.T) {
+	run(t, func(t *testing.T, s *store) {
+		// fail makes a batch fail, and reports whether the calls are still batched.
+		fail := func() bool {
+			bad := s.openBatch(t.Context(), "bad")
+			s.crowd(t.Context(), 10)
+			require.ErrorIs(t, <-bad, errBadKey)
+
+			requests, _ := s.crowd(t.Context(), 10)
+			return requests == 1
+		}
+
+		for range 2 * maxExcused * pauseRatio {
+			s.crowd(t.Context(), 10)
+		}
+		for range maxExcused {
+			require.True(t, fail())
+		}
+		require.False(t, fail(), "a long series of successes excuses only a few failures")
+	})
+}
+
 func TestAQuickFailureDoesNotShortenAPause(t *testing.T) {
 	run(t, func(t *testing.T, s *store) {
 		s.openBatch(t.Context(), "hung")
