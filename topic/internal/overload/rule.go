@@ -93,7 +93,8 @@ type rule struct {
 	limited   int     // those of them that count against the limit
 
 	fastest       time.Duration // of the successful calls since the queues were drained; 0 if there is none
-	probed        time.Duration // the best round of the last probe; 0 if this limit has had none
+	bestRound     time.Duration // of the calls that have ended a round of the current probe
+	probed        time.Duration // bestRound of the last complete probe; 0 if this limit has had none
 	fastestLately recentMin     // of the successful calls, with or without a limit
 	latest        time.Duration // of the last successful call
 	lastResult    time.Duration // of the last call that has succeeded or was late
@@ -235,11 +236,14 @@ func (r *rule) succeeded(c call, now time.Time) {
 		if r.probing == probeRounds {
 			r.fastest = 0
 			r.firstRound = now
-			r.probed = took
+			r.bestRound = took
 		}
-		r.probed = min(r.probed, took)
+		r.bestRound = min(r.bestRound, took)
 		if r.probing > 1 || !r.awaitsDeliveries(now, took) {
 			r.probing--
+		}
+		if r.probing == 0 { // the first round alone proves nothing
+			r.probed = r.bestRound
 		}
 		r.slowStart = true
 		r.drained = now

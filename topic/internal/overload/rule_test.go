@@ -139,6 +139,25 @@ func TestOneSlowCallInAProbeDoesNotRaiseTheTarget(t *testing.T) {
 	require.Less(t, r.target(call{timeout: timeout}), timeout/2)
 }
 
+func TestAProbeThatIsCutShortDoesNotRaiseTheTarget(t *testing.T) {
+	const timeout = 2 * time.Second
+	r, now := inProbe(t, timeout)
+	succeed := func(took time.Duration) {
+		c := r.begin(now, timeout)
+		now = now.Add(took)
+		r.end(c)
+		r.succeeded(c, now)
+	}
+
+	succeed(timeout / 2)
+	c := r.begin(now, timeout)
+	r.end(c)
+	r.stuck(c)
+
+	succeed(time.Millisecond)
+	require.Less(t, r.target(call{timeout: timeout}), timeout/2)
+}
+
 func TestAProbeThatMeetsACheckpointIsNotTheLast(t *testing.T) {
 	const timeout = 2 * time.Second
 	r, now := inProbe(t, timeout)
