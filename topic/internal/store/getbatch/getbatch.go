@@ -35,6 +35,8 @@ const (
 	// maxExcused is how many failed batches in a row can go without a pause. Each needs pauseRatio earlier successes.
 	// A busy machine now and then makes a few batches look as if they waited for a slow disk.
 	maxExcused = 4
+	// longestExcused is the longest such batch. Forty quick successes do not make up for a longer wait.
+	longestExcused = batchTimeout / 5
 )
 
 // A Batcher reads the keys of one store, whose items have the type T. It is safe for concurrent use.
@@ -182,7 +184,7 @@ func (g *Batcher[T]) send(b *batch[T]) {
 		b.items.Store(&items)
 		g.noteSuccess()
 	case b.ctx.Err() != nil: // a caller that has left says nothing about the next batch
-	case !g.excuseFailure():
+	case time.Since(began) > longestExcused || !g.excuseFailure():
 		g.pause(pauseRatio * time.Since(began))
 	}
 }

@@ -156,6 +156,13 @@ func TestOnlyFrequentFailuresPauseBatching(t *testing.T) {
 			require.True(t, fail())
 		}
 		require.False(t, fail(), "a long series of successes excuses only a few failures")
+
+		time.Sleep(batchPause)
+		for range 2 * pauseRatio {
+			s.crowd(t.Context(), 10)
+		}
+		s.distance = longestExcused
+		require.False(t, fail(), "a slow failure is not excused")
 	})
 }
 
