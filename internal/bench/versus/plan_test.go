@@ -60,7 +60,7 @@ func TestThePublishedPlan(t *testing.T) {
 	parts, err := planOf("-plan readme.plan -preset filled")
 	require.NoError(t, err)
 	require.Len(t, parts, 1)
-	require.Len(t, parts[0].jobs, 4, "two stores are filled for puts, and two for both rows of reads")
+	require.Len(t, parts[0].jobs, 6, "two stores are filled for puts, and two for each of two runs of both rows of reads")
 }
 
 func TestPreset(t *testing.T) {
