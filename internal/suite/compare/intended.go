@@ -41,15 +41,27 @@ var intended = []change{
 	},
 	{
 		releases: []string{"cb53a8ee"},
-		scenario: "^seed (2031|2044|2150|2170):",
-		figures:  "(put|produce-rarely)/.*/success|(enqueue|queue)/.*-ms|cluster/.*/bytes-sent",
-		reason:   "Shedding starts only after a collapse. Where 0.8.0 gained by shedding earlier, the figures are those of 0.7.0 again.",
+		scenario: "^seed (2031|2044|2150|2170|3029|3051):",
+		figures:  "(cluster|put|produce|produce-rarely)/.*/success|(enqueue|queue|produce-async)/.*-ms|cluster/.*/bytes-sent",
+		reason:   "Shedding starts only after a collapse. Where 0.8.0 gained by shedding earlier, the figures are no worse than those of 0.7.0.",
 	},
 	{
 		releases: []string{"0d699624"},
-		scenario: "^seed 2128:",
-		figures:  ".*/success",
-		reason:   "Three quarters of the calls miss their deadline even on an idle cluster, which shedding takes for overload.",
+		scenario: "^seed (3040|3198):",
+		figures:  "(cluster|produce|put)/during/success",
+		reason:   "An outage starts a limit, which needs some slow round trips to rise again. All calls succeed after the recovery.",
+	},
+	{
+		releases: []string{"0d699624"},
+		scenario: "^seed 3183:",
+		figures:  "produce-rarely/after/success",
+		reason:   "At 90% of the capacity with tight deadlines, a limit outlasts the outage. The busy topic gains what the quiet one loses.",
+	},
+	{
+		releases: []string{"0d699624"},
+		scenario: "^seed (3067|3109):",
+		figures:  "(group|enqueue)/during/p95-ms",
+		reason:   "As in 0.8.0, a few calls take longer if a Shutdown meets a second fault. All succeed, and shedding plays no part.",
 	},
 	{
 		releases: []string{"0d699624"},
