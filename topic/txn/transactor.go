@@ -60,7 +60,7 @@ func (s *Service) NewTransactor(ctx context.Context, cfg Config) (_ *Transactor,
 
 	// A commit with offsets is never shed, because its records would only be processed again.
 	if cfg.Consumer == nil {
-		t.limiter = s.host.Overload().NewCommitLimiter(t.lifetime, "the transactor")
+		t.limiter = s.host.Overload().NewLimiter(t.lifetime, "the transactor")
 	}
 	return t, nil
 }

@@ -52,7 +52,8 @@ func (m *Monitor) NewLimiter(life context.Context, what string) *Limiter {
 	return l
 }
 
-// NewCommitLimiter is NewLimiter for the commits of transactions, whose records are delivered after the call.
+// NewCommitLimiter is NewLimiter for concurrent transactions, whose records are delivered after the call. A single
+// transactor commits in turn, and has not shown the fault that longer probes prevent.
 func (m *Monitor) NewCommitLimiter(life context.Context, what string) *Limiter {
 	l := m.NewLimiter(life, what)
 	l.timed.rule.delivers = true
