@@ -118,7 +118,8 @@ func requireUsefulWork(l *load, detail string) {
 	counts := l.offer(3*capacity, seconds)
 	l.Logf("calls a second: capacity %d; %d succeed and %d are shed", capacity, counts[success]/seconds, counts[shed]/seconds)
 
-	// Even without a limit, the rate of a single transactor wanders between 31 and 51 a second, and can stay low for a minute.
+	// Even without a limit, the rate of a single transactor wanders between 31 and 63 a second.
+	// It can stay at 65% of its measured capacity for a minute.
 	tenths := 8
 	if detail == "the transactor" {
 		tenths = 6
