@@ -143,21 +143,3 @@ var sections = []struct {
 		RulesIneffective,
 	}},
 }
-
-// variants lists the kinds that share the code of one in Kinds.
-var variants = []*Kind{
-	NodeReplaced,
-	NodeDisposable,
-	TurnWaiting,
-	HaltedByStore,
-	HaltedByRestarts,
-	HaltedBySoleMember,
-	ClusterLost,
-	SystemTopicOffline,
-	ClusterRefuses,
-	KafkaNotCommitting,
-	RecurringJobsWaiting,
-	JobsTimingOut,
-	DeadLettersLeft,
-	DeadLettersDenied,
-}

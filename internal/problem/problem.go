@@ -40,10 +40,15 @@ type Kind struct {
 	when string // for the manual: the case that a variant is for
 }
 
-// variant returns k with other advice, for a case in which its own would be wrong.
+// variants lists the kinds that share the code of one in Kinds, for the manual.
+var variants []*Kind
+
+// variant returns k with other advice, for a case in which its own would be wrong. Call it only to
+// initialize a package variable.
 func (k Kind) variant(when, advice string) *Kind {
 	k.when = when
 	k.Advice = advice
+	variants = append(variants, &k)
 	return &k
 }
 
