@@ -33,7 +33,6 @@ const (
 	DeferredChanging                        // another configuration change is in progress
 	DeferredOldLife                         // the incarnation being replaced is responsive or not yet leaving
 	DeferredQuorum                          // the new configuration would have no live majority
-	newestDeferral      = DeferredQuorum
 )
 
 // String returns a distinct one-word name for each reason.

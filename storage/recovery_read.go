@@ -125,7 +125,7 @@ func (r *recovered) readFiles(s *scan) error {
 		return damage
 	}
 
-	p, err := r.replayChain(s, chain)
+	p, err := r.replayChain(chain)
 	if err != nil {
 		return err
 	}
@@ -177,7 +177,7 @@ func (s *scan) chain(newest *scannedFile, to tableAt) ([]link, *DamageError) {
 }
 
 // replayChain replays all writes (rounds) in the given journal files but the last valid one.
-func (r *recovered) replayChain(s *scan, chain []link) (*replay, error) {
+func (r *recovered) replayChain(chain []link) (*replay, error) {
 	p := newReplay(r.copies[r.newest].rows)
 	for _, l := range chain {
 		at := int64(0)

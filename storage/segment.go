@@ -28,7 +28,6 @@ const waypointDistance = 64 << 10
 // segment is one file of a log.
 type segment struct {
 	log      *Log
-	name     string
 	path     string
 	first    waypoint // its start
 	writable bool     // it is or was the active segment in this process
@@ -52,11 +51,9 @@ type segment struct {
 }
 
 func newSegment(l *Log, first waypoint, writable bool) *segment {
-	name := segmentName(first.index, first.offset)
 	s := &segment{
 		log:      l,
-		name:     name,
-		path:     l.logs.fs.PathJoin(l.dir, name),
+		path:     l.logs.fs.PathJoin(l.dir, segmentName(first.index, first.offset)),
 		first:    first,
 		writable: writable,
 	}

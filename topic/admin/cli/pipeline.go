@@ -13,15 +13,15 @@ import (
 
 func runTransact(ctx context.Context, args []string, io console) error {
 	f := newFlags("transact", "Transact writes records to several topics atomically.", io)
-	return postRecords(ctx, f, args, io, "/transactions")
+	return postRecords(ctx, f, args, "/transactions")
 }
 
 func runAccept(ctx context.Context, args []string, io console) error {
 	f := newFlags("accept", "Accept stores records for one topic on one node, which delivers them later. It needs no quorum.", io)
-	return postRecords(ctx, f, args, io, "/ingress")
+	return postRecords(ctx, f, args, "/ingress")
 }
 
-func postRecords(ctx context.Context, f *flags, args []string, io console, path string) error {
+func postRecords(ctx context.Context, f *flags, args []string, path string) error {
 	var request api.WriteRequest
 	f.BoolVar(&request.Wait, "wait", false, "wait until the records are readable")
 	f.Func("record", "a record, as `TOPIC[:KEY]=VALUE`; may be repeated", func(s string) error {

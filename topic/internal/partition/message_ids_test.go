@@ -59,7 +59,7 @@ func TestOverlappingBatchesAreReduced(t *testing.T) {
 		{Base: 2, Count: 1},
 		{Err: messageid.Results{duplicate(1), duplicate(0)}},
 	}, acks)
-	require.EqualValues(t, 5, s.End())
+	require.EqualValues(t, 5, s.next)
 }
 
 func FuzzMessageIDs(f *testing.F) {

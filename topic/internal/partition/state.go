@@ -159,9 +159,6 @@ func (s *State) refuse(err error) Decision {
 	return Decision{Verdict: storage.VerdictRefused, Base: s.next, Err: err}
 }
 
-// End returns the offset that the next record gets.
-func (s *State) End() storage.Offset { return s.next }
-
 // errStampBehind rejects a batch that a new leader with a slow clock timestamped before it had
 // applied its predecessors' entries. A retry gets a later append time.
 var errStampBehind = raftlog.Retry(errors.New("topic: the batch's append time is earlier than the previous batch's"))

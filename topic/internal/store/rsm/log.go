@@ -204,7 +204,6 @@ func (l *Log) trim(ctx context.Context, to extent) error {
 
 // A cursor reads the records of a partition. They stay valid.
 type cursor struct {
-	env     *ext.Env
 	log     tap.Log
 	next    storage.Offset
 	rest    []byte // batches
@@ -224,7 +223,7 @@ func (l *Log) newReader() reader {
 }
 
 func (r reader) newCursor(partition uint32, from storage.Offset) *cursor {
-	return &cursor{env: r.env, log: r.logs[partition], next: from}
+	return &cursor{log: r.logs[partition], next: from}
 }
 
 // errTrimmed means that the records that a cursor needs were removed.
