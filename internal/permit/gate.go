@@ -192,7 +192,8 @@ func (g *Gate) ask(ctx context.Context, a auth.Access) (bool, error) {
 
 	var ok bool
 	done := make(chan error, 1)
-	for slot, steps := u.running, 0; steps < patienceSteps; {
+	slot := u.running
+	for steps := 0; steps < patienceSteps; {
 		select {
 		case slot <- struct{}{}:
 			slot = nil

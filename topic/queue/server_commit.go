@@ -217,7 +217,8 @@ func (c *committer) gather(r *request) (batch []*request) {
 		}
 	}()
 
-	for n, size := 1, 0; ; n++ {
+	size := 0
+	for n := 1; ; n++ {
 		var err error
 		if r.ctx.Err() != nil {
 			err = raftlog.Retry(r.ctx.Err())

@@ -281,7 +281,8 @@ func itemsOf(tasks []queuestate.Task) []queuestate.Item {
 // tooLarge those that it leaves out for their size.
 func (p *parker) readBodies(tasks []queuestate.Task, maxBytes int, tooLarge map[storage.Offset]bool) (batch []queuestate.Task, err error) {
 	var read *chunk
-	for i, size := 0, 0; i < len(tasks) && size < maxBytes; i++ {
+	size := 0
+	for i := 0; i < len(tasks) && size < maxBytes; i++ {
 		t := tasks[i]
 		if t.Body == "" {
 			if read.record(t.Offset) == nil {

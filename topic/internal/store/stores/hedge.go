@@ -95,7 +95,7 @@ func (b *hedgeBudget) noteResponse(winner storage.NodeID, beaten []storage.NodeI
 
 // awaitHedge waits until a read may hedge, and reports true. It reports false if an attempt of the read ends first,
 // whose outcome it returns, or if ctx ends.
-func (h *Handle) awaitHedge(ctx context.Context, waitsFor storage.NodeID, lead time.Duration, outcomes <-chan outcome) (o outcome, ok bool) {
+func (h *Handle) awaitHedge(ctx context.Context, waitsFor storage.NodeID, lead time.Duration, ended <-chan outcome) (o outcome, ok bool) {
 	for o.node == 0 && ctx.Err() == nil {
 		outran := h.hedges.outran.Wait()
 		wait := h.hedges.take(waitsFor, lead, time.Now())
@@ -108,7 +108,7 @@ func (h *Handle) awaitHedge(ctx context.Context, waitsFor storage.NodeID, lead t
 		case <-timer.C:
 		case <-outran:
 		case <-ctx.Done():
-		case o = <-outcomes:
+		case o = <-ended:
 		}
 		timer.Stop()
 	}
