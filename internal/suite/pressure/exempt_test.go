@@ -181,7 +181,10 @@ func TestExpiryIsExemptInAnOverloadedStore(t *testing.T) {
 
 		const ttl = 20 * time.Second
 		c.OK(store.Commit(c.Ctx, kv.Put("session", nil).WithTTL(ttl)))
-		gone := time.Now().Add(ttl + deadline)
+
+		// The removal is proposed at once, but it follows admitted writes, which may take until their deadline.
+		// Its own commit gets another deadline.
+		gone := time.Now().Add(ttl + 2*deadline)
 
 		c.whileShedding(w, func(ctx context.Context) {
 			if time.Now().After(gone) {
