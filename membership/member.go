@@ -104,7 +104,7 @@ func (s State) Place(name string, nonce raftlog.Nonce) (j Joined, ok bool) {
 func (s State) Belongs() bool { return s.Adopted != nil || s.Joined != nil }
 
 // Unbound reports whether no cluster can list this incarnation: the node is in none, has accepted no founder,
-// and has had no join request with an unknown outcome.
+// and has had no join request with an unknown outcome. It is not meant for hosts.
 func (s State) Unbound() bool {
 	return !s.Belongs() && s.Recovered == nil && s.Bound.IsZero() && len(s.Left) == 0
 }

@@ -27,7 +27,7 @@ type Config struct {
 	Cluster string
 	// Unbound, if not nil, is called when the directory has other names. It reports whether no cluster can know
 	// the directory by the given identity. The directory then durably takes the configured names and a new nonce.
-	// It keeps Identity.Genesis only if the cluster's name stays.
+	// It keeps Identity.Genesis only if the cluster's name stays. Unbound is not meant for hosts.
 	Unbound func(Identity) bool
 	// JournalFileSize is the size in bytes at which the journal moves to another file: 16 KiB to
 	// 1 GiB. The default is 128 MiB. A large write may exceed it.
