@@ -125,12 +125,16 @@ func TestACanceledCallWithALongDeadlineStarvesNoPatientCaller(t *testing.T) {
 func TestFiftySendersKeepUsefulWork(t *testing.T) {
 	longtest.Skip(t)
 	virtual.Test(t, func(t *testing.T) {
-		const seconds = 30
+		// The senders overshoot together now and then, so a short count varies too much.
+		const seconds = 120
 		l := &load{cluster: start(t, member, 1, smallestMemory)}
 		l.writer = recordsOfClients(l.cluster, 50)
 		defer l.calls.Wait()
 
+		// What fifty senders have sent before their limits begin can block the disks until the 20th second.
 		capacity := l.overload()
+		l.offer(3*capacity, 15)
+
 		counts := l.offer(3*capacity, seconds)
 		t.Logf("calls a second: capacity %d; %d succeed, %d are shed, %d rejected and %d unknown",
 			capacity, counts[success]/seconds, counts[shed]/seconds, counts[rejected]/seconds, counts[unknown]/seconds)
