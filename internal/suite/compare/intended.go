@@ -46,6 +46,24 @@ var intended = []change{
 		reason:   "Shedding starts only after a collapse. Where 0.8.0 gained by shedding earlier, the figures are no worse than those of 0.7.0.",
 	},
 	{
+		releases: []string{"cb53a8ee"},
+		scenario: "^seed (4062|4180|4189):",
+		figures:  "(cluster|put|produce)/(before|after)/success|produce-async/during/median-ms",
+		reason:   "Likewise, 0.8.0 gained by shedding earlier, and these figures are no worse than those of 0.7.0.",
+	},
+	{
+		releases: []string{"cb53a8ee"},
+		scenario: "^seed (4093|4126):",
+		figures:  "reader/during/repeats",
+		reason:   "Fewer writes are shed, so a reader that restarts has more records to read again.",
+	},
+	{
+		releases: []string{"cb53a8ee"},
+		scenario: "^seed 4107:",
+		figures:  "produce-async/during/p95-ms",
+		reason:   "A few more writes succeed around the Shutdown, after ten seconds. Only successes count for the latency.",
+	},
+	{
 		releases: []string{"0d699624"},
 		scenario: "^seed (3040|3198):",
 		figures:  "(cluster|produce|put)/during/success",
