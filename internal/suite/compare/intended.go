@@ -49,7 +49,7 @@ var intended = []change{
 		releases: []string{"cb53a8ee"},
 		scenario: "^seed (4062|4180|4189):",
 		figures:  "(cluster|put|produce)/(before|after)/success|produce-async/during/median-ms",
-		reason:   "Likewise, 0.8.0 gained by shedding earlier, and these figures are no worse than those of 0.7.0.",
+		reason:   "0.8.0 gained by shedding earlier, and these figures are no worse than those of 0.7.0.",
 	},
 	{
 		releases: []string{"cb53a8ee"},
