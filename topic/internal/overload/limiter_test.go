@@ -368,21 +368,27 @@ func TestALimitThatDoesNotHelpIsLifted(t *testing.T) {
 }
 
 func TestCallsThatHangAmongFastOnesLimitNothing(t *testing.T) {
-	run(t, func(t *testing.T, s *server) {
-		s.calls.Go(func() {
-			for range 500 {
-				s.calls.Go(func() {
-					ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-					defer cancel()
-					ticket, _ := s.Admit(ctx)
-					<-ctx.Done()
-					ticket.Done(ctx.Err())
-				})
-				time.Sleep(10 * time.Millisecond)
-			}
+	// A call that is as fast as usual ends a collapse by itself. A slower one only shows that it has overtaken the others.
+	for _, slowdown := range []time.Duration{1, 5} {
+		run(t, func(t *testing.T, s *server) {
+			require.NoError(t, s.call(time.Second))
+			s.distance *= slowdown
+
+			s.calls.Go(func() {
+				for range 500 {
+					s.calls.Go(func() {
+						ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+						defer cancel()
+						ticket, _ := s.Admit(ctx)
+						<-ctx.Done()
+						ticket.Done(ctx.Err())
+					})
+					time.Sleep(10 * time.Millisecond)
+				}
+			})
+			s.requireNoFailure(t, s.offer(10, 5*time.Second, time.Second))
 		})
-		s.requireNoFailure(t, s.offer(10, 5*time.Second, time.Second))
-	})
+	}
 }
 
 func TestOnlyLastingOverloadIsAProblem(t *testing.T) {
