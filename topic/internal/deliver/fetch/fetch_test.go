@@ -192,6 +192,31 @@ func TestFullBatchesAfterSmallOnesStayWithinTheBudget(t *testing.T) {
 	})
 }
 
+func TestOnlyPromptReadsShareARoundTrip(t *testing.T) {
+	const partitions, batch, roundTrips = 96, 1000, 8
+
+	// batchesRead returns the number of batches that have arrived after the round trips.
+	batchesRead := func(roundTrip time.Duration) (batches int64) {
+		virtual.Test(t, func(t *testing.T) {
+			s := newSource(t, partitions, 1, batch)
+			s.roundTrip = roundTrip
+
+			f := fetch.New(t.Context(), s, 1)
+			for i := range uint32(partitions) {
+				f.Start(t.Context(), &fetch.Stream{Topic: &s.topic, Index: i})
+			}
+
+			rig.Pass(roundTrips*roundTrip + roundTrip/2)
+			batches = s.read.Load() / batch
+			require.Len(t, drain(f), partitions)
+		})
+		return batches
+	}
+
+	require.Greater(t, batchesRead(200*time.Millisecond), int64(3*roundTrips), "prompt reads overlap")
+	require.EqualValues(t, roundTrips, batchesRead(300*time.Millisecond), "slow reads go one at a time")
+}
+
 func TestAHungNodeDelaysOnlyItsPartitions(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		s := newSource(t, 4, 1, 1)
