@@ -53,6 +53,12 @@ var intended = []change{
 	},
 	{
 		releases: []string{"cb53a8ee"},
+		scenario: "^seed 163:",
+		figures:  "produce/during/success",
+		reason:   "At 90% of the capacity with tight deadlines, 0.8.0 gained by shedding earlier. The figure is no worse than that of 0.7.0.",
+	},
+	{
+		releases: []string{"cb53a8ee"},
 		scenario: "^seed (4093|4126):",
 		figures:  "reader/during/repeats",
 		reason:   "Fewer writes are shed, so a reader that restarts has more records to read again.",
