@@ -17,7 +17,7 @@ import (
 const (
 	upgradeName = "upgrade"
 	// oldCommit is the last release, and oldVersion its newest cluster version.
-	oldCommit  = "cb53a8ee"
+	oldCommit  = "4597e233"
 	oldVersion = 9
 )
 
