@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/pipenet"
 	"github.com/stelelog/stele/internal/testkit/virtual"
@@ -96,6 +97,26 @@ func TestASilentReplicaFailsNoReadOfAFarClient(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestASilentReplicaFailsNoReadIfRoundTripsVary(t *testing.T) {
+	longtest.Skip(t)
+	virtual.Test(t, func(t *testing.T) {
+		queue := &oneQueue{link: clock.Pacer{Rate: 1e12}, jitter: 12 * time.Millisecond}
+		queue.delay.Store(int64(34*time.Millisecond - 4*linkDelay))
+		c := startOn(t, queue)
+		gets := c.startCalls(1000, 100*time.Millisecond, c.getter(100))
+		defer gets.stop()
+
+		for node := range c.Len() {
+			time.Sleep(2 * time.Second)
+			gets.take()
+			c.CutClient(c.Current(), node)
+			time.Sleep(time.Second)
+			assert.Zero(t, gets.failed.Load(), "without node %d", node)
+			c.Heal()
+		}
+	})
 }
 
 // If all of these reads were hedged, they would need more than the link carries.

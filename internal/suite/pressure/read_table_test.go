@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -105,6 +106,8 @@ type oneQueue struct {
 	transport.Transport
 	link  clock.Pacer
 	delay atomic.Int64 // the nanoseconds that each response takes on top of its time on the link
+	// jitter is the most that a response takes on top of that, at random.
+	jitter time.Duration
 	// apart gives each response a link of its own, with the same rate.
 	apart bool
 }
@@ -122,7 +125,7 @@ func (q *oneQueue) Call(ctx context.Context, to, method string, request []byte) 
 		link = &clock.Pacer{Rate: link.Rate}
 	}
 
-	wait := link.Due(time.Now(), len(response)) + time.Duration(q.delay.Load())
+	wait := link.Due(time.Now(), len(response)) + time.Duration(q.delay.Load()) + rand.N(q.jitter+1)
 	if clock.Sleep(ctx, wait, nil) != nil {
 		return nil, errors.Join(transport.ErrInterrupted, ctx.Err())
 	}

@@ -19,7 +19,8 @@ import (
 // reads that wait for that replica hedge for free.
 //
 // If a replica's round trip exceeds the head start, every read wants to hedge, and the budget is always empty. Reads
-// that are overdue at such a replica therefore hedge for free, unless its last responses suggest a queue.
+// that are overdue at such a replica therefore hedge for free if its responses have stopped, unless the last ones
+// suggest a queue.
 
 const (
 	// responsesPerHedge is how many responses pay for one hedge.
@@ -45,13 +46,10 @@ type hedgeBudget struct {
 type replicaRecord struct {
 	responded time.Time     // when it last won a read
 	fastest   time.Duration // of the reads that it has won
-	prompt    int           // how many of those in a row were not overdue, up to minPrompt
+	prompt    int           // how many of those in a row took at most half as long again, up to minPrompt
 	probed    time.Time     // when a read that waited for it last hedged without the budget
 	outrun    bool          // a hedge has won since it last responded, while it was silent
 }
-
-// overdueAfter returns how long a read may take if the replica works and the link has no queue.
-func (r *replicaRecord) overdueAfter() time.Duration { return r.fastest * 5 / 4 }
 
 func (b *hedgeBudget) recordLocked(node storage.NodeID) *replicaRecord {
 	if b.replicas[node] == nil {
@@ -83,8 +81,8 @@ func (b *hedgeBudget) take(waitsFor storage.NodeID, lead, age time.Duration, now
 	if wait <= 0 {
 		r.probed = now
 	}
-	if r.prompt == minPrompt && r.overdueAfter() > lead {
-		wait = min(wait, r.overdueAfter()-age)
+	if grace := r.fastest / 4; r.prompt == minPrompt && r.fastest+grace > lead {
+		wait = min(wait, grace-min(age-r.fastest, now.Sub(r.responded)))
 	}
 	return max(wait, 0)
 }
@@ -110,7 +108,7 @@ func (b *hedgeBudget) noteResponse(winner storage.NodeID, beaten []storage.NodeI
 		fastest:   min(cmp.Or(w.fastest, age), age),
 		prompt:    min(w.prompt+1, minPrompt),
 	}
-	if age > w.overdueAfter() {
+	if age > w.fastest*3/2 { // round trips vary by less than this without a queue
 		w.prompt = 0
 	}
 

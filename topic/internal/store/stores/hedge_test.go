@@ -57,8 +57,9 @@ func TestOnlyASilentReplicaIsHedgedWithoutTheBudget(t *testing.T) {
 }
 
 func TestOverdueReadsLeaveAFarReplicaUnlessTheLinkMayHaveAQueue(t *testing.T) {
-	const roundTrip, overdue = maxHeadStart, maxHeadStart * 5 / 4
+	const roundTrip, overdue, late = maxHeadStart, maxHeadStart * 5 / 4, maxHeadStart * 3 / 2
 	now := time.Unix(100, 0)
+	later := now.Add(overdue - roundTrip)
 	respond := func(b *hedgeBudget, times int, age time.Duration) {
 		for range times {
 			b.noteResponse(1, nil, maxHeadStart, age, now)
@@ -67,16 +68,18 @@ func TestOverdueReadsLeaveAFarReplicaUnlessTheLinkMayHaveAQueue(t *testing.T) {
 	}
 
 	for name, trouble := range map[string]func(*hedgeBudget){
-		"a late response":   func(b *hedgeBudget) { respond(b, 1, overdue+1) },
+		"a late response":   func(b *hedgeBudget) { respond(b, 1, late+1) },
 		"an abandoned read": func(b *hedgeBudget) { b.noteAbandoned(1) },
 	} {
 		b := new(hedgeBudget)
 		respond(b, minPrompt, roundTrip)
-		require.Equal(t, overdue-roundTrip, b.take(1, maxHeadStart, roundTrip, now))
-		require.Zero(t, b.take(1, maxHeadStart, overdue, now))
+		respond(b, 1, late)
+		require.Equal(t, overdue-roundTrip, b.take(1, maxHeadStart, roundTrip, later), "the read is not overdue")
+		require.Equal(t, overdue-roundTrip, b.take(1, maxHeadStart, overdue, now), "the replica has just responded")
+		require.Zero(t, b.take(1, maxHeadStart, overdue, later))
 
 		trouble(b)
 		respond(b, minPrompt-1, roundTrip)
-		require.Positive(t, b.take(1, maxHeadStart, overdue, now), name)
+		require.Positive(t, b.take(1, maxHeadStart, overdue, later), name)
 	}
 }
