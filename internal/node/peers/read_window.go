@@ -18,7 +18,7 @@ import (
 const (
 	// minReadWindow is how many bytes may always be in flight from one peer.
 	minReadWindow = 256 << 10
-	// maxWidening bounds what widen allows, because a link that is limited by a token bucket is fast at first.
+	// maxWidening bounds how far one response raises the bound, because a link that is limited by a token bucket is fast at first.
 	maxWidening = 8 << 20
 	// minFetch is the size below which FetchBytes does not lower a fetch. It is that of a usual one.
 	minFetch = 1 << 20
@@ -79,10 +79,11 @@ func (n *Network) callInWindow(ctx context.Context, to raftlog.NodeID, call func
 	switch {
 	case isResponse(err):
 		bulk.Flow.Note(len(response)) // before the next read of the flow is admitted
-		w.noteSpeed(r, len(response))
-		if deadline, ok := ctx.Deadline(); ok && bulk.UsuallySmall {
-			w.widen(r, len(response), deadline)
+		var deadline time.Time
+		if bulk.UsuallySmall {
+			deadline, _ = ctx.Deadline()
 		}
+		w.noteSpeed(r, len(response), deadline)
 		w.complete(r)
 	case ctx.Err() != nil:
 		w.abandon(r)
@@ -106,33 +107,23 @@ func (n *Network) FetchBytes(to raftlog.NodeID, bytes int) int {
 	return min(bytes, max(w.fetch, minFetch))
 }
 
-// noteSpeed derives the size of the next fetches from the response to a read, which has just arrived.
-func (w *readWindow) noteSpeed(r *read, bytes int) {
-	if bytes < minFetch/2 { // its time says little about the link's rate
-		return
-	}
-
+// noteSpeed judges the link's rate by the response to a read, which has just arrived. deadline is that of a read
+// that is usually small, or else zero.
+func (w *readWindow) noteSpeed(r *read, bytes int, deadline time.Time) {
 	w.change(func(now time.Time) {
-		// It at most doubles, because a link that is limited by a token bucket is fast at first.
-		w.fetch = int(min(w.carriedLocked(r, bytes, now), 2*float64(bytes)))
-	})
-}
+		onLink := max(now.Sub(r.sent)-w.roundTrip, time.Millisecond)
+		carried := float64(bytes) * readQueueDelay.Seconds() / onLink.Seconds()
 
-// widen raises the bound at once to the rate that a response has shown, if its caller's deadline is too near to wait
-// for the bound to double a few times. Other reads lose little by that wait, which is the safer way.
-func (w *readWindow) widen(r *read, bytes int, deadline time.Time) {
-	w.change(func(now time.Time) {
-		if deadline.Sub(now) < 4*w.roundTrip+readQueueDelay {
-			carried := min(w.carriedLocked(r, bytes, now), maxWidening)
-			w.delivered = max(w.delivered, carried-float64(r.bytes)) // complete adds r.bytes
+		// The time of a small response says little. Fetches at most double, because a token bucket is fast at first.
+		if bytes >= minFetch/2 {
+			w.fetch = int(min(carried, 2*float64(bytes)))
+		}
+
+		// A caller with a near deadline cannot wait for the bound to double a few times, which is the safer way.
+		if !deadline.IsZero() && deadline.Sub(now) < 4*w.roundTrip+readQueueDelay {
+			w.delivered = max(w.delivered, min(carried, maxWidening)-float64(r.bytes)) // complete adds r.bytes
 		}
 	})
-}
-
-// carriedLocked returns how many bytes the link carries in readQueueDelay, judging by a response that arrives now.
-func (w *readWindow) carriedLocked(r *read, bytes int, now time.Time) float64 {
-	onLink := max(now.Sub(r.sent)-w.roundTrip, time.Millisecond)
-	return float64(bytes) * readQueueDelay.Seconds() / onLink.Seconds()
 }
 
 // isResponse reports whether a call that returned err was answered by its peer.
