@@ -140,6 +140,10 @@ func (c *Consumer) adoptLocked(assignment []groupstate.Topic, topics []metastore
 				}
 
 				if s.Position.IsOldest() {
+					// After a seek to the start, the consumer begins again with its next record.
+					if old[id] != nil {
+						c.mu.begun = false
+					}
 					c.findStartLocked(k)
 				}
 			}

@@ -36,15 +36,20 @@ func (c *Consumer) join(ctx context.Context) error {
 		}
 
 		var added []*metastore.Topic
-		for i, t := range c.listed {
+		for _, t := range c.listed {
 			r.Member.Topics = append(r.Member.Topics, t.Incarnation)
 			if g.Topic(t.Incarnation) == nil {
-				start, err := s.locate(ctx, &c.listed[i], everywhere(c.startOf(&t)), nil)
+				// The coordinator would take the partitions that the join leaves out for added ones.
+				if current, err := s.env.Meta.TopicByIncarnation(t.Incarnation); err == nil && current.State == metastore.TopicActive {
+					t = current
+				}
+
+				start, err := s.locate(ctx, &t, everywhere(c.startOf(&t)), nil)
 				if err != nil {
 					return r, err
 				}
 				r.Topics = append(r.Topics, start)
-				added = append(added, &c.listed[i])
+				added = append(added, &t)
 			}
 		}
 

@@ -270,3 +270,46 @@ func TestASkipKeepsTheCheckForMissedTombstones(t *testing.T) {
 		}
 	})
 }
+
+func TestAGroupThatSeeksToTheStartHasNotBegunAgain(t *testing.T) {
+	run(t, 1, 1, func(t *testing.T, f *fixture) {
+		f.write(4, 0)
+		c := f.join(stele.ConsumerConfig{})
+		f.poll(c, 4)
+		rewind := func() {
+			require.NoError(t, f.node().SeekGroup(f.ctx, "g", "orders", stele.FromStart()))
+			virtual.Sleep(10 * time.Second)
+		}
+
+		require.NoError(t, c.Pause())
+		rewind()
+		f.trim(0, 1)
+		require.NoError(t, c.Resume())
+		require.EqualValues(t, 1, f.poll(c, 3)[0].Offset)
+
+		rewind()
+		require.NoError(t, c.Close(f.ctx))
+		f.trim(0, 2)
+		c = f.join(stele.ConsumerConfig{MaxPollRecords: 1})
+		require.EqualValues(t, 2, f.poll(c, 1)[0].Offset)
+
+		// With that record, it has begun.
+		require.NoError(t, c.Close(f.ctx))
+		f.trim(0, 4)
+		f.requireGap(0, 2)
+	})
+}
+
+func TestARejoinTakesNoExistingPartitionForAnAddedOne(t *testing.T) {
+	run(t, 1, 1, func(t *testing.T, f *fixture) {
+		c := f.join(stele.ConsumerConfig{IdleTimeout: time.Second})
+		f.pollNothing(c)
+		f.OK(f.node().AddPartitions(f.ctx, "orders", 2))
+		f.write(2, 1)
+		f.trim(1, 1)
+		virtual.Sleep(5 * time.Second)
+
+		require.NoError(t, f.node().DeleteGroup(f.ctx, "g"))
+		require.EqualValues(t, 1, f.poll(c, 1)[0].Offset)
+	})
+}
