@@ -217,6 +217,9 @@ func (r *Reader) firstPositions(ctx context.Context, t *metastore.Topic, saved [
 	positions := make([]ext.Position, len(t.Partitions))
 	return positions, fetch.Each(ctx, len(positions), func(ctx context.Context, i int) (err error) {
 		positions[i], err = fetch.Locate(ctx, r.source, t, uint32(i), r.cfg.Start)
+		if positions[i].Guard == ext.NoKeys {
+			positions[i].Guard = 0 // it means the same to a reader, and takes less of a cursor
+		}
 		return err
 	})
 }

@@ -158,3 +158,12 @@ func TestAnUnavailablePartitionBeginsLater(t *testing.T) {
 		f.read(r, 1)
 	})
 }
+
+// A cursor travels in headers and URLs.
+func TestACursorIsNoLongerIfAnOffsetNamesTheStart(t *testing.T) {
+	run(t, 1, stele.TopicConfig{Partitions: 4}, func(t *testing.T, f *fixture) {
+		fromStart := f.open(stele.TopicReaderConfig{Topics: orders})
+		fromZero := f.open(stele.TopicReaderConfig{Topics: orders, Start: stele.FromOffset(0)})
+		require.Equal(t, fromStart.Cursor(), fromZero.Cursor())
+	})
+}
