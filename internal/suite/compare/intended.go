@@ -20,6 +20,17 @@ var intended = []change{{
 	figures:  "service-stop/during/.*-ms",
 	reason: "A member that stops beside another waits a second for further signals. If all stop, it waits for their work " +
 		"and then for a second point, so that the archive gets every write.",
+}, {
+	releases: []string{"f0997ebb", "4597e233"},
+	scenario: `3 members.*metrics replicas 1.*archive with.*and 1 more`,
+	figures:  ".*/during/.*",
+	reason: "Two of three members are told to stop without -stop-wait, and both do. In the release, the first took a partition " +
+		"offline, so the second waited in vain for its last point, and meanwhile kept the majority.",
+}, {
+	releases: []string{"4597e233"},
+	scenario: `5 members.*archive with.*restarts at once.*and 1 more`,
+	figures:  ".*/during/p95-ms",
+	reason:   "As above, for the partitions that two of five members have in common.",
 }}
 
 // splitIntended separates the regressions from the figures that a listed change explains.
