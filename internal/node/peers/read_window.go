@@ -18,8 +18,6 @@ import (
 const (
 	// minReadWindow is how many bytes may always be in flight from one peer.
 	minReadWindow = 256 << 10
-	// maxWidening bounds how far one response raises the bound, because a link that is limited by a token bucket is fast at first.
-	maxWidening = 8 << 20
 	// minFetch is the size below which FetchBytes does not lower a fetch. It is that of a usual one.
 	minFetch = 1 << 20
 	// readQueueDelay is about how long bulk responses may delay the others.
@@ -43,6 +41,7 @@ type readWindow struct {
 	delivered float64   // the bytes of the responses until updated, of which the older ones count less
 	updated   time.Time
 	roundTrip time.Duration // of the fastest probe
+	thin      bool          // the last abandoned reads have delayed the probe that overtook them
 	fetch     int           // see FetchBytes
 	probeDue  bool          // see probeSoon
 }
@@ -119,9 +118,9 @@ func (w *readWindow) noteSpeed(r *read, bytes int, deadline time.Time) {
 			w.fetch = int(min(carried, 2*float64(bytes)))
 		}
 
-		// A caller with a near deadline cannot wait for the bound to double a few times, which is the safer way.
-		if !deadline.IsZero() && deadline.Sub(now) < 4*w.roundTrip+readQueueDelay {
-			w.delivered = max(w.delivered, min(carried, maxWidening)-float64(r.bytes)) // complete adds r.bytes
+		// A caller with a near deadline cannot wait for the bound to double a few times, so it gets four doublings at once.
+		if !deadline.IsZero() && deadline.Sub(now) < 4*w.roundTrip+readQueueDelay && !w.thin {
+			w.delivered = max(w.delivered, min(carried, 16*float64(bytes))-float64(r.bytes)) // complete adds r.bytes
 		}
 	})
 }
@@ -210,8 +209,13 @@ func (w *readWindow) fail(r *read, err error) {
 // noteProbe notes the end of a probe that was sent at the given time.
 func (w *readWindow) noteProbe(sent time.Time, answered bool) {
 	w.change(func(now time.Time) {
-		if took := max(now.Sub(sent), 1); answered && (w.roundTrip == 0 || took < w.roundTrip) {
+		took := max(now.Sub(sent), 1)
+		if answered && (w.roundTrip == 0 || took < w.roundTrip) {
 			w.roundTrip = took
+		}
+
+		if oldest := w.flights.Front(); oldest != nil && oldest.Value.(*read).abandoned {
+			w.thin = took > w.roundTrip+readQueueDelay/4
 		}
 		w.dropOvertakenLocked(sent, answered)
 	})

@@ -100,6 +100,34 @@ func TestBurstsOfReadsAreNotHeldBackOnAFastLink(t *testing.T) {
 	})
 }
 
+// A link that is limited by a token bucket looks fast at the start of every burst.
+func TestBurstsOfReadsDoNotFloodALinkWithATokenBucket(t *testing.T) {
+	for _, bucket := range []time.Duration{100 * time.Millisecond, 800 * time.Millisecond} {
+		t.Run(fmt.Sprint(bucket), func(t *testing.T) {
+			longtest.Skip(t)
+			virtual.Test(t, func(t *testing.T) {
+				queue := &oneQueue{link: clock.Pacer{Rate: 1_250_000}, bucket: bucket}
+				queue.delay.Store(int64(20*time.Millisecond - 4*linkDelay))
+				c := startOn(t, queue)
+				get := c.getter(100_000)
+
+				// burst returns how long the responses to a burst delay the next one.
+				burst := func() time.Duration {
+					together(100, func() { _ = get(c.Within(200 * time.Millisecond)) })
+					delay := queue.link.Due(time.Now(), 0) - bucket
+					time.Sleep(4 * time.Second)
+					return delay
+				}
+
+				assert.Less(t, burst(), 3*time.Second, "before the link is known")
+				for range 20 {
+					assert.Less(t, burst(), 1500*time.Millisecond)
+				}
+			})
+		})
+	}
+}
+
 // No probe can show that the link is thin before all of the first requests are due.
 func TestACrowdThatStartsTogetherDelaysNoSmallCall(t *testing.T) {
 	const crowdSize = 24

@@ -108,6 +108,8 @@ type oneQueue struct {
 	delay atomic.Int64 // the nanoseconds that each response takes on top of its time on the link
 	// jitter is the most that a response takes on top of that, at random.
 	jitter time.Duration
+	// bucket is the size of a token bucket, as the time that the link takes to fill it.
+	bucket time.Duration
 	// apart gives each response a link of its own, with the same rate.
 	apart bool
 }
@@ -125,7 +127,7 @@ func (q *oneQueue) Call(ctx context.Context, to, method string, request []byte) 
 		link = &clock.Pacer{Rate: link.Rate}
 	}
 
-	wait := link.Due(time.Now(), len(response)) + time.Duration(q.delay.Load()) + rand.N(q.jitter+1)
+	wait := max(link.Due(time.Now(), len(response))-q.bucket, 0) + time.Duration(q.delay.Load()) + rand.N(q.jitter+1)
 	if clock.Sleep(ctx, wait, nil) != nil {
 		return nil, errors.Join(transport.ErrInterrupted, ctx.Err())
 	}
