@@ -243,8 +243,11 @@ func (a *app) stream(w http.ResponseWriter, r *http.Request, _ *view) error {
 	defer reader.Close()
 	defer context.AfterFunc(a.running, reader.Close)()
 
-	// Only a read shows that the cursor has expired, so the status waits for the first one.
-	message, err := nextMessage(r.Context(), reader, time.Second)
+	// Only a read shows that a cursor has expired, so the status waits for the first one.
+	message := ":\n\n"
+	if cursor != "" {
+		message, err = nextMessage(r.Context(), reader, time.Second)
+	}
 	if isExpired(err) {
 		return err
 	}
