@@ -17,6 +17,7 @@ func (n *Node) Internals() adapter.Node {
 		Await:         n.awaitComponents,
 		Bind:          func(ctx context.Context) (context.Context, func(*error)) { return n.bind(ctx, n.parts.Load()) },
 		Closed:        n.ctx.Done(),
+		Stopped:       n.closed,
 		Status:        n.statusSource,
 		ReadyProbe:    n.readyProbe,
 		Drained:       n.drained,

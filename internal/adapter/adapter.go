@@ -32,6 +32,8 @@ type Node struct {
 	Bind func(context.Context) (_ context.Context, end func(*error))
 	// Closed is closed when the node begins to close.
 	Closed <-chan struct{}
+	// Stopped is closed when it has finished.
+	Stopped <-chan struct{}
 	// Status returns the node's current view for the status page.
 	Status func() status.Source
 	// ReadyProbe returns what stele.Node.ReadyHandler responds.

@@ -75,10 +75,10 @@ func (s *Service) awaitWorkers(ctx context.Context) {
 }
 
 // endWithNode runs for the service's lifetime, and ends it if the node is closed. The workers would
-// otherwise fail and restart for ever.
+// otherwise fail and restart for ever. It waits for the end of Close, which a worker may call with its own context.
 func (s *Service) endWithNode() {
 	select {
-	case <-s.Node.Internals().Closed:
+	case <-s.Node.Internals().Stopped:
 		s.endLifetime()
 	case <-s.lifetime.Done():
 	}

@@ -239,6 +239,29 @@ func TestServiceEndsWithItsNode(t *testing.T) {
 	})
 }
 
+// A context that ended at the start of Close would cut the leadership transfers short.
+func TestAWorkerThatClosesItsNodeKeepsItsContextMeanwhile(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := topictest.Start(t, 3)
+		_, err := c.Node(0).CreateTopic(t.Context(), "orders", stele.TopicConfig{Partitions: 1})
+		require.NoError(t, err)
+		leader := c.Leader("orders", 0)
+		node := c.Node(leader)
+
+		ended := make(chan time.Time, 1)
+		startService(t, node, func(s *service.Service) {
+			s.Go("stop", func(ctx context.Context) error {
+				context.AfterFunc(ctx, func() { ended <- time.Now() })
+				c.Partition(leader) // the transfer now takes time
+				return node.Close(ctx)
+			})
+		})
+
+		began := time.Now()
+		require.Positive(t, (<-ended).Sub(began))
+	})
+}
+
 // The manual's recipe for long spans of time.
 func TestRetentionPassesWhileTheNodesAreStopped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
