@@ -215,7 +215,7 @@ func (m *Member) Advance(ctx context.Context, archived Offsets) {
 	for node, offsets := range byNode {
 		requests[node] = offsets.append(newRequest(opAdvance))
 	}
-	m.callAll(ctx, requests)
+	m.callEach(ctx, callAllTimeout, requests)
 }
 
 func (m *Member) serveAdvance(ctx context.Context, archived Offsets) error {

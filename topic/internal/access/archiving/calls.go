@@ -96,12 +96,6 @@ func (m *Member) call(ctx context.Context, node storage.NodeID, request []byte) 
 	return m.Env.Peers.Call(ctx, node, Method, request)
 }
 
-// callAll returns the responses that arrive within callAllTimeout.
-func (m *Member) callAll(ctx context.Context, requests map[storage.NodeID][]byte) map[storage.NodeID][]byte {
-	responses, _ := m.callEach(ctx, callAllTimeout, requests)
-	return responses
-}
-
 // callEach sends requests concurrently, and returns either a response or an error for each.
 func (m *Member) callEach(
 	ctx context.Context,

@@ -48,7 +48,7 @@ func (s *Survey) Committed(ctx context.Context, partitions []ext.Partition) map[
 	for node, asked := range byNode {
 		requests[node] = appendPartitions(newRequest(opSurvey), asked)
 	}
-	responses := s.callAll(ctx, requests)
+	responses, _ := s.callEach(ctx, callAllTimeout, requests)
 
 	views := map[ext.Partition][]view{}
 	for node, asked := range byNode {
