@@ -39,12 +39,14 @@ func (c *Consumer) join(ctx context.Context) error {
 		for _, t := range c.listed {
 			r.Member.Topics = append(r.Member.Topics, t.Incarnation)
 			if g.Topic(t.Incarnation) == nil {
-				// The coordinator would take the partitions that the join leaves out for added ones.
+				from := c.startsOf(&t)
+
+				// The coordinator would take the partitions that the join leaves out for newer than the group.
 				if current, err := s.env.Meta.TopicByIncarnation(t.Incarnation); err == nil && current.State == metastore.TopicActive {
 					t = current
 				}
 
-				start, err := s.locate(ctx, &t, everywhere(c.startOf(&t)), nil)
+				start, err := s.locate(ctx, &t, from, nil)
 				if err != nil {
 					return r, err
 				}

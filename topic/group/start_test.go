@@ -300,9 +300,10 @@ func TestAGroupThatSeeksToTheStartHasNotBegunAgain(t *testing.T) {
 	})
 }
 
-func TestARejoinTakesNoExistingPartitionForAnAddedOne(t *testing.T) {
+// The partition is older than the new group, but newer than the consumer.
+func TestARejoinReadsAnAddedPartitionFromItsOldestRecord(t *testing.T) {
 	run(t, 1, 1, func(t *testing.T, f *fixture) {
-		c := f.join(stele.ConsumerConfig{IdleTimeout: time.Second})
+		c := f.join(stele.ConsumerConfig{IdleTimeout: time.Second, Start: stele.FromEnd()})
 		f.pollNothing(c)
 		f.OK(f.node().AddPartitions(f.ctx, "orders", 2))
 		f.write(2, 1)

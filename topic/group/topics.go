@@ -45,12 +45,19 @@ func hasTopic(topics []metastore.Topic, t *metastore.Topic) bool {
 	return slices.ContainsFunc(topics, func(other metastore.Topic) bool { return other.Incarnation == t.Incarnation })
 }
 
-// startOf returns where the group begins in a topic that it has no offsets for.
-func (c *Consumer) startOf(t *metastore.Topic) topic.Start {
+// startsOf returns where the group begins in a topic that it has no offsets for.
+func (c *Consumer) startsOf(t *metastore.Topic) starts {
+	known := 0
 	if hasTopic(c.topics, t) {
-		return c.cfg.Start
+		known = len(t.Partitions)
 	}
-	return topic.FromStart() // its first records must not depend on when it was noticed
+
+	return func(partition uint32) topic.Start {
+		if int(partition) < known {
+			return c.cfg.Start
+		}
+		return topic.FromStart() // its first records must not depend on when it was noticed
+	}
 }
 
 func (c *Consumer) deleted(old metastore.Topic) bool {
