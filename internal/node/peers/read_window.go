@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/stelelog/stele/internal/netaddr"
@@ -18,6 +19,8 @@ import (
 const (
 	// minReadWindow is how many bytes may always be in flight from one peer.
 	minReadWindow = 256 << 10
+	// maxWidening is the most bytes that one response raises the bound to, because a token bucket is fast at first.
+	maxWidening = 2 << 20
 	// minFetch is the size below which FetchBytes does not lower a fetch. It is that of a usual one.
 	minFetch = 1 << 20
 	// readQueueDelay is about how long bulk responses may delay the others.
@@ -34,6 +37,8 @@ const (
 // The bound is what the peer has delivered in the last two round trips plus readQueueDelay. While the link has capacity
 // to spare, it therefore grows with each response. One read of any size always fits, and the others wait in order.
 type readWindow struct {
+	probeDue atomic.Bool // see probeSoon
+
 	mu        sync.Mutex
 	waiting   list.List // of *read
 	flights   list.List // of *read, the oldest first
@@ -43,7 +48,6 @@ type readWindow struct {
 	roundTrip time.Duration // of the fastest probe
 	thin      bool          // the last abandoned reads have delayed the probe that overtook them
 	fetch     int           // see FetchBytes
-	probeDue  bool          // see probeSoon
 }
 
 // A read is a call's place in a readWindow.
@@ -120,7 +124,7 @@ func (w *readWindow) noteSpeed(r *read, bytes int, deadline time.Time) {
 
 		// A caller with a near deadline cannot wait for the bound to double a few times, so it gets four doublings at once.
 		if !deadline.IsZero() && deadline.Sub(now) < 4*w.roundTrip+readQueueDelay && !w.thin {
-			w.delivered = max(w.delivered, min(carried, 16*float64(bytes))-float64(r.bytes)) // complete adds r.bytes
+			w.delivered = max(w.delivered, min(carried, 16*float64(bytes), maxWidening)-float64(r.bytes)) // complete adds r.bytes
 		}
 	})
 }
@@ -138,12 +142,12 @@ func (n *Network) windowOf(node raftlog.NodeID) *readWindow {
 
 // probeSoon requests a probe that overtakes an abandoned read, so that other reads need not wait for the next round.
 func (n *Network) probeSoon(node raftlog.NodeID, w *readWindow) {
-	if w.swapProbeDue(true) {
+	if w.probeDue.Swap(true) {
 		return
 	}
 
 	time.AfterFunc(overtakenAfter, func() {
-		w.swapProbeDue(false)
+		w.probeDue.Store(false)
 		p := n.prober
 		p.mu.Lock()
 		defer p.mu.Unlock()
@@ -154,14 +158,6 @@ func (n *Network) probeSoon(node raftlog.NodeID, w *readWindow) {
 			notify.Wake(p.wake)
 		}
 	})
-}
-
-func (w *readWindow) swapProbeDue(due bool) (old bool) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	old = w.probeDue
-	w.probeDue = due
-	return old
 }
 
 // enter waits until a read may be sent. Unless it fails, the caller must call complete, abandon or fail.

@@ -128,6 +128,20 @@ func TestBurstsOfReadsDoNotFloodALinkWithATokenBucket(t *testing.T) {
 	}
 }
 
+func TestAFewLargeReadsDoNotFloodALinkWithATokenBucket(t *testing.T) {
+	longtest.Skip(t)
+	virtual.Test(t, func(t *testing.T) {
+		queue := &oneQueue{link: clock.Pacer{Rate: 1_250_000}, bucket: 800 * time.Millisecond}
+		queue.delay.Store(int64(20*time.Millisecond - 4*linkDelay))
+		c := startOn(t, queue)
+		get := c.getter(500_000)
+		time.Sleep(5 * time.Second)
+
+		together(30, func() { _ = get(c.Within(250 * time.Millisecond)) })
+		assert.Less(t, queue.link.Due(time.Now(), 0)-queue.bucket, 3*time.Second)
+	})
+}
+
 // No probe can show that the link is thin before all of the first requests are due.
 func TestACrowdThatStartsTogetherDelaysNoSmallCall(t *testing.T) {
 	const crowdSize = 24
