@@ -119,6 +119,36 @@ func TestASilentReplicaFailsNoReadIfRoundTripsVary(t *testing.T) {
 	})
 }
 
+// While a large response is on the link, its replica seems silent.
+func TestLargeValuesDoNotMakeAFarClientHedge(t *testing.T) {
+	longtest.Skip(t)
+	virtual.Test(t, func(t *testing.T) {
+		queue := &oneQueue{link: clock.Pacer{Rate: 1_250_000}}
+		queue.delay.Store(int64(80*time.Millisecond - 4*linkDelay))
+		c := startOn(t, queue)
+		store := c.fillStore("values", 1, 80_000)
+		_, err := store.Put(c.Ctx, "small", []byte("1"))
+		assert.NoError(t, err)
+		time.Sleep(5 * time.Second)
+
+		getOf := func(key string) func(context.Context) error {
+			return func(ctx context.Context) error {
+				_, err := store.Get(ctx, key)
+				return err
+			}
+		}
+		assert.NoError(t, getOf(keyOf(0))(c.Ctx))
+
+		small := c.startCalls(50, 250*time.Millisecond, getOf("small"))
+		defer small.stop()
+		for range 20 {
+			time.Sleep(time.Second)
+			together(2, func() { _ = getOf(keyOf(0))(c.Within(250 * time.Millisecond)) })
+		}
+		assert.LessOrEqual(t, small.failed.Load(), int64(10), "of 1,200 reads, some are behind a hedge that the budget allows")
+	})
+}
+
 // If all of these reads were hedged, they would need more than the link carries.
 func TestHedgesDoNotFillTheThinLinkOfAFarClient(t *testing.T) {
 	for _, thin := range []struct{ valueBytes, load int }{{10_000, 60}, {10_000, 80}} {

@@ -295,6 +295,7 @@ func (h *Handle) tryEach(ctx context.Context, nodes []storage.NodeID, s *search)
 			if budgeted {
 				beaten := silent[:slices.Index(silent, o.node)]
 				h.hedges.noteResponse(o.node, beaten, firstLead, time.Since(began), time.Now())
+				h.hedges.large.CompareAndSwap(false, len(o.response) > largeResponse)
 			}
 			return o.response, true
 		case ctx.Err() != nil, env.Life.Err() != nil:

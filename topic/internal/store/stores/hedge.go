@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/stelelog/stele/internal/notify"
@@ -20,7 +21,7 @@ import (
 //
 // If a replica's round trip exceeds the head start, every read wants to hedge, and the budget is always empty. Reads
 // that are overdue at such a replica therefore hedge for free if its responses have stopped, unless the last ones
-// suggest a queue.
+// suggest a queue. A large response in transit looks the same, so this applies only to handles that have had none.
 
 const (
 	// responsesPerHedge is how many responses pay for one hedge.
@@ -29,6 +30,8 @@ const (
 	hedgeBurst = 10
 	// minPrompt is how many responses in a row show that a link has no queue. A few small ones can bypass it.
 	minPrompt = 10
+	// largeResponse is the size in bytes above which a response can hold up the others for a good part of a round trip.
+	largeResponse = 16 << 10
 	// maxReplicaRecords bounds what a budget remembers. A store has few replicas, but they move from node to node.
 	maxReplicaRecords = 64
 )
@@ -36,6 +39,7 @@ const (
 // A hedgeBudget decides when the reads of a handle may hedge. It is safe for concurrent use.
 type hedgeBudget struct {
 	outran notify.Signal // a replica has been outrun
+	large  atomic.Bool   // a read has had a large response
 
 	mu       sync.Mutex
 	debt     int // the responses that must arrive until the budget is full
@@ -81,7 +85,7 @@ func (b *hedgeBudget) take(waitsFor storage.NodeID, lead, age time.Duration, now
 	if wait <= 0 {
 		r.probed = now
 	}
-	if grace := r.fastest / 4; r.prompt == minPrompt && r.fastest+grace > lead {
+	if grace := r.fastest / 4; r.prompt == minPrompt && r.fastest+grace > lead && !b.large.Load() {
 		wait = min(wait, grace-min(age-r.fastest, now.Sub(r.responded)))
 	}
 	return max(wait, 0)
