@@ -48,9 +48,13 @@ func (n *Node) Shutdown(ctx context.Context) error {
 		return err
 	}
 
-	waiting, cancelWait := withoutEarlierCancel(ctx)
-	defer cancelWait()
-	unfinished := n.WaitToStop(waiting)
+	// An earlier cancellation is the request to stop, and obeying it would skip the hand-over in every deploy.
+	if ctx.Err() != nil {
+		var cancel context.CancelFunc
+		ctx, cancel = withOnlyDeadline(ctx)
+		defer cancel()
+	}
+	unfinished := n.WaitToStop(ctx)
 
 	closing, cancelClose := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 	defer cancelClose()
@@ -71,15 +75,6 @@ func (n *Node) deliverAndClose(ctx context.Context) error {
 
 	err := n.Close(ctx) // it fails the records that are left
 	return errors.Join(topics.Undelivered(), err)
-}
-
-// withoutEarlierCancel returns ctx, or only its values and deadline if it has already ended. Such a
-// cancellation is the request to stop, and obeying it would skip the hand-over in every deploy.
-func withoutEarlierCancel(ctx context.Context) (context.Context, context.CancelFunc) {
-	if ctx.Err() == nil {
-		return context.WithCancel(ctx)
-	}
-	return withOnlyDeadline(ctx)
 }
 
 // withoutRecall returns a context that ends with ctx, except when this node interrupts the handlers of its queues.
