@@ -25,6 +25,7 @@ func (n *Node) Internals() adapter.Node {
 		Problems:      n.problems,
 		RequireMember: n.requireMember,
 		AnnounceStop:  n.announceStop,
+		SkipTurn:      n.turn.Skip,
 		HasStopped:    n.net.HasStopped,
 		HoldClients:   n.net.HoldClients,
 		Logger:        n.cfg.Logger,

@@ -165,7 +165,7 @@ func (l *extLeader) Propose(ctx context.Context, command []byte) (any, error) {
 
 	// Count first, so that a freeze either refuses the command or waits for it. The final point itself may need holds.
 	l.replica.commands.Add(1)
-	if l.id != ext.Holds && l.m.archiving.Frozen().Load() {
+	if l.id != ext.Holds && l.m.archiving.Frozen.Load() {
 		l.replica.commands.Add(-1)
 		return nil, partition.ErrFrozen
 	}

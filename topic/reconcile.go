@@ -322,7 +322,7 @@ func (rc *reconciler) open(a metastore.NodeAssignment, dir string) error {
 		Incarnation:     a.Topic.Incarnation,
 		MaxPendingBytes: rc.m.cfg.MaxPendingBytes,
 		Limit:           rc.m.cfg.limit(),
-		Frozen:          rc.m.archiving.Frozen(),
+		Frozen:          &rc.m.archiving.Frozen,
 		Clock:           stamps,
 		Builders:        &rc.m.builders,
 		OnLogStart:      func(start storage.LogStart, bytes int64) { rc.m.noteLogStart(r, start, bytes) },

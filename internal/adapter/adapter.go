@@ -49,6 +49,8 @@ type Node struct {
 	// AnnounceStop starts the evacuation of a disposable node, which serves and stays a member until
 	// stele.Node.WaitToStop. Only a restart takes it back.
 	AnnounceStop func()
+	// SkipTurn makes members that wait to stop count this one as down. Only a restart takes it back.
+	SkipTurn func()
 	// HasStopped reports whether a member has announced its stop, and has not responded since.
 	HasStopped func(storage.NodeID) bool
 	// HoldClients makes clients wait to read or write on this node, until reason is nil.

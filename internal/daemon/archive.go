@@ -86,6 +86,8 @@ func (d *Daemon) stopArchive(ctx context.Context, step time.Duration) {
 	if removed || node.Backups().Archive == nil {
 		return
 	}
+
+	node.SkipTurn() // or this member and one with -stop-wait would wait for each other
 	if err := node.Topics.Internals().Archiving.LastPoint(ctx, step, node.HasStopped); err != nil {
 		d.Log.Warn("the archive may lack the last writes until a node runs", zap.Error(err))
 	}

@@ -382,6 +382,40 @@ func TestFinalPointWaitsForTheLongestDrain(t *testing.T) {
 	})
 }
 
+func TestFinalPointWaitsForAMemberThatMissesAPoll(t *testing.T) {
+	longtest.Skip(t)
+	virtual.Test(t, func(t *testing.T) {
+		s := startStoppable(t, 3, false)
+		s.work[2] = func() {
+			time.Sleep(2 * time.Second)
+			s.sim.Isolate(2)
+			time.Sleep(time.Second)
+			s.sim.Rejoin(2)
+			time.Sleep(4 * time.Second)
+		}
+
+		l := s.startLoad()
+		s.terminateAll(0)
+		s.requireArchived(l)
+		require.Empty(t, s.warnings.All())
+	})
+}
+
+// One member waits for the work of the others, which wait until the cluster can spare them.
+func TestMembersWithAndWithoutStopWaitStopTogether(t *testing.T) {
+	longtest.SkipSlow(t)
+	virtual.Test(t, func(t *testing.T) {
+		s := startStoppable(t, 3, false)
+		s.daemons[1].flags.StopWait = time.Minute
+		s.daemons[2].flags.StopWait = time.Minute
+
+		began := time.Now()
+		s.terminateAll(0)
+		require.Less(t, time.Since(began), stopTimeout)
+		require.Empty(t, s.warnings.All())
+	})
+}
+
 // The first point of an idle member fails, but a majority runs and can write the final one.
 func TestFinalPointFollowsAFailedPointBesideAnAbsentMember(t *testing.T) {
 	for name, fail := range map[string]func(s *stoppable, member int){

@@ -38,6 +38,9 @@ func (t *Turn) State() status.Stop {
 	return ""
 }
 
+// Skip makes the node report that it is leaving, although it has not waited for its turn.
+func (t *Turn) Skip() { t.add(&t.claims, 1) }
+
 func (t *Turn) add(counter *int, n int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -60,8 +60,8 @@ type Member struct {
 	Recall     func(context.Context)       // makes the workers of queues return their jobs, because the node closes
 
 	stage    atomic.Uint32
-	frozen   atomic.Bool
-	freezeID atomic.Uint64 // set before frozen
+	Frozen   atomic.Bool   // set once the node must propose no write
+	freezeID atomic.Uint64 // set before Frozen
 	covered  atomic.Bool   // a final point has all that this node has acknowledged
 
 	holding  atomic.Pointer[bool] // nil until the State has been read

@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
@@ -35,27 +33,22 @@ type freezeState struct {
 	archived bool   // the archive has all that the member has acknowledged
 }
 
-// Frozen returns the flag that is set once the node must propose no write.
-func (m *Member) Frozen() *atomic.Bool { return &m.frozen }
-
 // finalPoint freezes this node, and has a point written once the other running members are frozen too.
 func (m *Member) finalPoint(ctx context.Context, all stages, hasStopped func(storage.NodeID) bool) error {
 	m.Env.Logger.Info("the cluster is stopping, so this node refuses writes before the archive's final point")
 	m.freezeID.Store(m.Env.Rand() | 1)
-	m.frozen.Store(true)
+	m.Frozen.Store(true)
 	frozen := m.awaitFreezes(ctx, all, nil)
 
 	// Another member's final point serves as well, and that member may take the majority with it.
 	ctx, cancel := context.WithCancel(ctx)
-	var watching sync.WaitGroup
-	watching.Go(func() {
+	defer cancel()
+	go func() {
 		defer cancel()
 		for !m.covered.Load() && clock.Sleep(ctx, stagePoll, nil) == nil {
 		}
-	})
+	}()
 	err := m.AwaitPoint(ctx)
-	cancel()
-	watching.Wait()
 
 	switch {
 	case m.covered.Load():
@@ -110,7 +103,7 @@ func (m *Member) serveFreeze(ctx context.Context, archived uint64) ([]byte, erro
 	// A point lacks a write that is committed only after its cut.
 	ctx, cancel := clock.CancelAfter(ctx, freezeTimeout)
 	defer cancel()
-	for !m.covered.Load() && (!m.frozen.Load() || m.Writing()) {
+	for !m.covered.Load() && (!m.Frozen.Load() || m.Writing()) {
 		if err := clock.Sleep(ctx, idlePoll, nil); err != nil {
 			return nil, raftlog.Retry(err)
 		}

@@ -19,6 +19,8 @@ const (
 	stagePoll = 100 * time.Millisecond
 	// signalSpread is how far apart the signals may be that stop the members together.
 	signalSpread = time.Second
+	// maxSilence is how long a member that has not finished its work may be silent before it counts as dead.
+	maxSilence = 4 * time.Second
 	// recallTimeout bounds the return of jobs. It outlasts the wait for a handler that ignores its context.
 	recallTimeout = time.Second
 )
@@ -107,9 +109,10 @@ func (m *Member) LastPoint(ctx context.Context, step time.Duration, hasStopped f
 	cancel()
 
 	m.stage.Store(uint32(closing))
-	all := m.askStages(ctx, hasStopped)
+	working := map[storage.NodeID]time.Time{}
+	all := m.askStages(ctx, hasStopped, working)
 	for all.mustWait(time.Since(began) < signalSpread) && clock.Sleep(ctx, stagePoll, nil) == nil {
-		all = m.askStages(ctx, hasStopped)
+		all = m.askStages(ctx, hasStopped, working)
 	}
 
 	unfinished := all.count(stopping) + all.count(overdue)
@@ -126,8 +129,8 @@ func (m *Member) LastPoint(ctx context.Context, step time.Duration, hasStopped f
 	return within(step, func(ctx context.Context) error { return m.finalPoint(ctx, all, hasStopped) })
 }
 
-// askStages asks all members for their stages.
-func (m *Member) askStages(ctx context.Context, hasStopped func(storage.NodeID) bool) stages {
+// askStages asks all members for their stages. It notes in working when each last responded that it is stopping.
+func (m *Member) askStages(ctx context.Context, hasStopped func(storage.NodeID) bool, working map[storage.NodeID]time.Time) stages {
 	requests := map[storage.NodeID][]byte{}
 	for _, member := range m.Env.Meta.Members() {
 		requests[member.Node] = newRequest(opStage)
@@ -139,10 +142,15 @@ func (m *Member) askStages(ctx context.Context, hasStopped func(storage.NodeID) 
 		switch err := errs[node]; {
 		case err == nil:
 			all[node] = decodeStage(responses[node])
+			if all[node] == stopping {
+				working[node] = time.Now()
+			}
 		case raftlog.OutcomeOf(err) == raftlog.OutcomeRefused: // an older release
 			all[node] = staying
 		case hasStopped(node):
 			all[node] = stopped
+		case time.Since(working[node]) < maxSilence: // to leave now would take its majority
+			all[node] = stopping
 		default:
 			all[node] = silent
 		}
