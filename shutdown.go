@@ -80,19 +80,15 @@ func (n *Node) deliverAndClose(ctx context.Context) error {
 // withoutRecall returns a context that ends with ctx, except when this node interrupts the handlers of its queues.
 // A handler that stops its node with its own context would otherwise cancel that very stop.
 func (n *Node) withoutRecall(ctx context.Context) (context.Context, context.CancelFunc) {
+	// Only a handler's context has the node's Stop as a key.
 	p := n.parts.Load()
-	if p == nil || ctx.Err() != nil {
-		return ctx, func() {}
-	}
-
-	stop := p.topics.Internals().Stop()
-	if ctx.Value(stop) == nil { // only a handler's context has this key
+	if p == nil || ctx.Err() != nil || ctx.Value(p.topics.Internals().Stop()) == nil {
 		return ctx, func() {}
 	}
 
 	kept, cancel := withOnlyDeadline(ctx)
 	unbind := context.AfterFunc(ctx, func() {
-		if stop.Reason() == nil && errors.Is(ctx.Err(), context.Canceled) {
+		if p.topics.Internals().Stop().Reason() == nil && errors.Is(ctx.Err(), context.Canceled) {
 			cancel()
 		}
 	})
