@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -396,6 +397,33 @@ func TestFinalPointWaitsForAMemberThatMissesAPoll(t *testing.T) {
 
 		l := s.startLoad()
 		s.terminateAll(0)
+		s.requireArchived(l)
+		require.Empty(t, s.warnings.All())
+	})
+}
+
+// Only the idle member has seen the dead one at work, so it alone would wait for it.
+func TestFinalPointFollowsTheDeathOfAMemberThatWorked(t *testing.T) {
+	longtest.Skip(t)
+	virtual.Test(t, func(t *testing.T) {
+		s := startStoppable(t, 3, false)
+		l := s.startLoad()
+		idle := slices.IndexFunc(s.daemons, func(d *Daemon) bool {
+			archiving := d.Node.Internals().Topics.Internals().Archiving
+			state, err := archiving.State()
+			return err == nil && state.Writer == archiving.Env.Node
+		})
+		busy, dying := (idle+1)%3, (idle+2)%3
+		s.work[busy] = func() { time.Sleep(2 * time.Second) }
+		s.daemons[dying].announceStop()
+
+		var stopping sync.WaitGroup
+		stopping.Go(func() { s.terminate(idle) })
+		stopping.Go(func() { s.terminate(busy) })
+		time.Sleep(time.Second)
+		s.sim.Kill(dying)
+		stopping.Wait()
+
 		s.requireArchived(l)
 		require.Empty(t, s.warnings.All())
 	})

@@ -61,6 +61,7 @@ type Member struct {
 
 	stage    atomic.Uint32
 	Frozen   atomic.Bool   // set once the node must propose no write
+	awaited  atomic.Bool   // another member waits for this one to freeze
 	freezeID atomic.Uint64 // set before Frozen
 	covered  atomic.Bool   // a final point has all that this node has acknowledged
 

@@ -96,6 +96,8 @@ func (m *Member) serveFreeze(ctx context.Context, archived uint64) ([]byte, erro
 	if stage(m.stage.Load()) != closing {
 		return nil, errNotClosing
 	}
+
+	m.awaited.Store(true)
 	if archived != 0 && archived == m.freezeID.Load() {
 		m.covered.Store(true)
 	}

@@ -149,7 +149,7 @@ func (m *Member) askStages(ctx context.Context, hasStopped func(storage.NodeID) 
 			all[node] = staying
 		case hasStopped(node):
 			all[node] = stopped
-		case time.Since(working[node]) < maxSilence: // to leave now would take its majority
+		case time.Since(working[node]) < maxSilence && !m.awaited.Load(): // it may return, unless another member has given it up
 			all[node] = stopping
 		default:
 			all[node] = silent
