@@ -18,6 +18,11 @@ func Run(m *testing.M) {
 	flag.Parse()
 	if !isSet("test.bench") {
 		debug.SetGCPercent(400) // heaps are small, so the default collects too often
+
+		// A few long tests have gigabytes live. At five times that, two packages exhaust a machine.
+		if os.Getenv("GOMEMLIMIT") == "" {
+			debug.SetMemoryLimit(5 << 30)
+		}
 	}
 	goleak.VerifyTestMain(m)
 }
