@@ -23,6 +23,7 @@ func runIn(t *testing.T, theYear, nodes int, test func(site)) {
 	virtual.TestIn(t, theYear, func(t *testing.T) {
 		f := feature.Start(t, nodes, func(cfg *stele.Config) { cfg.Tick = 200 * time.Millisecond })
 		f.Allow(100 * day)
+		virtual.Sleep(time.Second) // a node that is killed before its first checkpoint knows of no earlier date
 		test(site{f})
 	})
 }
