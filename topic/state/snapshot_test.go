@@ -31,6 +31,7 @@ func (f fixture) withdrawCanary(snapshots int) {
 	r := f.open(0, new(canary), state.Config{})
 	for range snapshots {
 		f.add(r, 1, 1)
+		time.Sleep(10 * time.Millisecond) // another copy that the trim overtook would have to restore the snapshot
 		require.NoError(f, r.Snapshot(f.ctx))
 	}
 	f.add(r, 1, 1)
