@@ -67,6 +67,11 @@ func worse(release, tree runs) (names []string) {
 	return names
 }
 
+// someRunLacks reports whether one of the figures is missing in a run, as when it made no call in that phase.
+func someRunLacks(all runs, names []string) bool {
+	return slices.ContainsFunc(names, func(name string) bool { return len(all.values(name)) < len(all) })
+}
+
 // succeedsMore reports whether clearly more calls of some feature succeed on the tree in a phase.
 func succeedsMore(release, tree runs, phase string) bool {
 	for name := range namesOf(release, tree) {

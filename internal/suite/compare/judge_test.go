@@ -46,6 +46,14 @@ func TestAFigureIsWorseOnlyBeyondTheReleasesOwnVariation(t *testing.T) {
 	}
 }
 
+func TestOnlyAShareOrALatencyCanBeMissing(t *testing.T) {
+	const success, letters = "put/after/success", "queue/during/dead-letters"
+
+	assert.True(t, someRunLacks(runs{{success: 1}, {}}, []string{success}))
+	assert.False(t, someRunLacks(each(success, 1, 0), []string{success}))
+	assert.False(t, someRunLacks(runs{{letters: 1}, {}}, []string{letters}))
+}
+
 func TestAChangeExcusesOnlyItsOwnFiguresSeedsAndReleases(t *testing.T) {
 	changes := []change{{
 		releases: []string{"old"},

@@ -113,10 +113,10 @@ func (c comparison) try(seed uint64, verbose bool) (text string, passed bool) {
 	var regressions, excused []string
 
 	// The builds take turns, until nothing looks worse.
-	for len(tree) == 0 || (len(regressions) > 0 && len(release) < maxRuns) {
+	for limit := maxRuns; len(tree) == 0 || (len(regressions) > 0 && len(release) < limit); {
 		next := c.release
 		results := &release
-		if len(release) > 0 && len(tree) <= len(release) && len(tree) < maxRuns {
+		if len(release) > 0 && len(tree) <= len(release) && len(tree) < limit {
 			next = c.tree
 			results = &tree
 		}
@@ -129,6 +129,11 @@ func (c comparison) try(seed uint64, verbose bool) (text string, passed bool) {
 		scenario = r.Scenario
 		*results = append(*results, r.Figures)
 		regressions, excused = splitIntended(intended, c.name, fmt.Sprintf("seed %d: %s", seed, scenario), worse(release, tree))
+
+		// Two or three values are easily all worse by chance.
+		if someRunLacks(slices.Concat(release, tree), regressions) {
+			limit = 2 * maxRuns
+		}
 	}
 
 	var b strings.Builder
