@@ -31,6 +31,11 @@ var intended = []change{{
 	scenario: `5 members.*archive with.*restarts at once.*and 1 more`,
 	figures:  ".*/during/p95-ms",
 	reason:   "As above, for the partitions that two of five members have in common.",
+}, {
+	releases: []string{"4597e233"},
+	scenario: "^seed 5:",
+	figures:  "queue/after/.*-ms",
+	reason:   "More jobs are accepted around the stop of two members, so the backlog afterwards is longer.",
 }}
 
 // splitIntended separates the regressions from the figures that a listed change explains.
