@@ -314,3 +314,26 @@ func TestARejoinReadsAnAddedPartitionFromItsOldestRecord(t *testing.T) {
 		require.EqualValues(t, 1, f.poll(c, 1)[0].Offset)
 	})
 }
+
+func TestARejoinReadsAnAddedPartitionAfterATopicHasAppeared(t *testing.T) {
+	run(t, 1, 1, func(t *testing.T, f *fixture) {
+		c := f.join(stele.ConsumerConfig{
+			Topics:      []string{"orders", "later"},
+			SkipDeleted: true,
+			IdleTimeout: time.Second,
+			Start:       stele.FromEnd(),
+		})
+		f.pollNothing(c)
+		f.OK(f.node().AddPartitions(f.ctx, "orders", 2))
+		f.OK(f.node().CreateTopic(f.ctx, "later", stele.TopicConfig{}))
+		for range 15 {
+			f.pollNothing(c)
+			virtual.Sleep(time.Second)
+		}
+		f.write(1, 1)
+		virtual.Sleep(5 * time.Second)
+
+		require.NoError(t, f.node().DeleteGroup(f.ctx, "g"))
+		require.EqualValues(t, 0, f.poll(c, 1)[0].Offset)
+	})
+}

@@ -48,8 +48,10 @@ func hasTopic(topics []metastore.Topic, t *metastore.Topic) bool {
 // startsOf returns where the group begins in a topic that it has no offsets for.
 func (c *Consumer) startsOf(t *metastore.Topic) starts {
 	known := 0
-	if hasTopic(c.topics, t) {
-		known = len(t.Partitions)
+	for _, first := range c.topics { // t may have gained partitions since
+		if first.Incarnation == t.Incarnation {
+			known = len(first.Partitions)
+		}
 	}
 
 	return func(partition uint32) topic.Start {
