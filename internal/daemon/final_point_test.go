@@ -402,25 +402,83 @@ func TestFinalPointWaitsForAMemberThatMissesAPoll(t *testing.T) {
 	})
 }
 
-// Only the idle member has seen the dead one at work, so it alone would wait for it.
+// One member finishes its work during the pause, so it has never seen the paused one at work.
+func TestFinalPointWaitsForAMemberThatPauses(t *testing.T) {
+	longtest.Skip(t)
+	virtual.Test(t, func(t *testing.T) {
+		s := startStoppable(t, 3, false)
+		l := s.startLoad()
+		idle := s.writer()
+		busy, paused := (idle+1)%3, (idle+2)%3
+		s.work[busy] = func() { time.Sleep(1200 * time.Millisecond) }
+		s.work[paused] = func() {
+			time.Sleep(time.Second)
+			s.sim.Isolate(paused)
+			time.Sleep(3500 * time.Millisecond)
+			s.sim.Rejoin(paused)
+			time.Sleep(4 * time.Second)
+		}
+
+		s.terminateAll(0)
+		s.requireArchived(l)
+		require.Empty(t, s.warnings.All())
+	})
+}
+
+// A member that was gone before the stop is not waited for, whether or not its address refuses connections.
+func TestFinalPointDoesNotWaitForAMemberThatIsGone(t *testing.T) {
+	for _, vanishes := range []bool{false, true} {
+		t.Run(fmt.Sprint("vanishes=", vanishes), func(t *testing.T) {
+			longtest.Skip(t)
+			virtual.Test(t, func(t *testing.T) {
+				s := startStoppable(t, 3, false)
+				writer := s.writer()
+				other, gone := (writer+1)%3, (writer+2)%3
+				if vanishes {
+					s.sim.Isolate(gone)
+				}
+				s.sim.Kill(gone)
+				time.Sleep(15 * time.Second)
+
+				member := s.daemons[writer].Node.Internals().Topics.Internals().Archiving
+				var stopping sync.WaitGroup
+				stopping.Go(func() { s.terminate(writer) })
+				stopping.Go(func() { s.terminate(other) })
+
+				time.Sleep(3 * time.Second) // a paused member is awaited for four seconds
+				assert.True(t, member.Frozen.Load())
+				stopping.Wait()
+				require.Empty(t, s.warnings.All())
+			})
+		})
+	}
+}
+
+// writer returns the node that writes the archive.
+func (s *stoppable) writer() int {
+	return slices.IndexFunc(s.daemons, func(d *Daemon) bool {
+		archiving := d.Node.Internals().Topics.Internals().Archiving
+		state, err := archiving.State()
+		return err == nil && state.Writer == archiving.Env.Node
+	})
+}
+
+// The idle member gives the dead one up first, and must not write the final point while the other still waits.
 func TestFinalPointFollowsTheDeathOfAMemberThatWorked(t *testing.T) {
 	longtest.Skip(t)
 	virtual.Test(t, func(t *testing.T) {
 		s := startStoppable(t, 3, false)
 		l := s.startLoad()
-		idle := slices.IndexFunc(s.daemons, func(d *Daemon) bool {
-			archiving := d.Node.Internals().Topics.Internals().Archiving
-			state, err := archiving.State()
-			return err == nil && state.Writer == archiving.Env.Node
-		})
+		idle := s.writer()
 		busy, dying := (idle+1)%3, (idle+2)%3
-		s.work[busy] = func() { time.Sleep(2 * time.Second) }
+		s.work[busy] = func() { time.Sleep(4 * time.Second) }
 		s.daemons[dying].announceStop()
 
 		var stopping sync.WaitGroup
 		stopping.Go(func() { s.terminate(idle) })
 		stopping.Go(func() { s.terminate(busy) })
 		time.Sleep(time.Second)
+		s.sim.Isolate(dying) // so that its address does not refuse connections
 		s.sim.Kill(dying)
 		stopping.Wait()
 

@@ -19,8 +19,8 @@ const (
 	stagePoll = 100 * time.Millisecond
 	// signalSpread is how far apart the signals may be that stop the members together.
 	signalSpread = time.Second
-	// maxSilence is how long a member that has not finished its work may be silent before it counts as dead.
-	maxSilence = 4 * time.Second
+	// maxMissedPolls is how many polls in a row may time out before a member counts as dead. They take four seconds.
+	maxMissedPolls = 7
 	// recallTimeout bounds the return of jobs. It outlasts the wait for a handler that ignores its context.
 	recallTimeout = time.Second
 )
@@ -40,6 +40,7 @@ const (
 	closing        // it has finished them
 	overdue        // it has not finished them in the time that its own settings allow
 	stopped        // it has announced its stop, and does not respond
+	late           // its polls time out, but it may only be paused, and no other member has given it up
 	silent         // it does not respond for another reason
 )
 
@@ -64,7 +65,7 @@ func (all stages) isMajority(n int) bool { return 2*n > len(all) }
 // the others may still arrive.
 func (all stages) mustWait(early bool) bool {
 	if all.count(staying) == 0 {
-		return all.count(stopping) > 0
+		return all.count(stopping)+all.count(late) > 0
 	}
 
 	othersStop := all.count(stopping)+all.count(closing)+all.count(stopped) > 1
@@ -109,10 +110,10 @@ func (m *Member) LastPoint(ctx context.Context, step time.Duration, hasStopped f
 	cancel()
 
 	m.stage.Store(uint32(closing))
-	working := map[storage.NodeID]time.Time{}
-	all := m.askStages(ctx, hasStopped, working)
+	missed := map[storage.NodeID]int{}
+	all := m.askStages(ctx, hasStopped, missed)
 	for all.mustWait(time.Since(began) < signalSpread) && clock.Sleep(ctx, stagePoll, nil) == nil {
-		all = m.askStages(ctx, hasStopped, working)
+		all = m.askStages(ctx, hasStopped, missed)
 	}
 
 	unfinished := all.count(stopping) + all.count(overdue)
@@ -129,8 +130,8 @@ func (m *Member) LastPoint(ctx context.Context, step time.Duration, hasStopped f
 	return within(step, func(ctx context.Context) error { return m.finalPoint(ctx, all, hasStopped) })
 }
 
-// askStages asks all members for their stages. It notes in working when each last responded that it is stopping.
-func (m *Member) askStages(ctx context.Context, hasStopped func(storage.NodeID) bool, working map[storage.NodeID]time.Time) stages {
+// askStages asks all members for their stages. It counts in missed the polls in a row that each has left unanswered.
+func (m *Member) askStages(ctx context.Context, hasStopped func(storage.NodeID) bool, missed map[storage.NodeID]int) stages {
 	requests := map[storage.NodeID][]byte{}
 	for _, member := range m.Env.Meta.Members() {
 		requests[member.Node] = newRequest(opStage)
@@ -139,18 +140,17 @@ func (m *Member) askStages(ctx context.Context, hasStopped func(storage.NodeID) 
 
 	all := stages{}
 	for node := range requests {
+		missed[node]++
 		switch err := errs[node]; {
 		case err == nil:
 			all[node] = decodeStage(responses[node])
-			if all[node] == stopping {
-				working[node] = time.Now()
-			}
+			missed[node] = 0
 		case raftlog.OutcomeOf(err) == raftlog.OutcomeRefused: // an older release
 			all[node] = staying
 		case hasStopped(node):
 			all[node] = stopped
-		case time.Since(working[node]) < maxSilence && !m.awaited.Load(): // it may return, unless another member has given it up
-			all[node] = stopping
+		case errors.Is(err, context.DeadlineExceeded) && missed[node] < maxMissedPolls && !m.awaited.Load():
+			all[node] = late
 		default:
 			all[node] = silent
 		}
