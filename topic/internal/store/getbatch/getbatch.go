@@ -49,8 +49,8 @@ type Batcher[T any] struct {
 
 	mu          sync.Mutex
 	open        *batch[T] // not sent yet, or nil
-	pausedUntil time.Time
-	successes   int // of batches, less those that have excused a failure
+	pausedUntil time.Time // or when the last batch succeeded
+	successes   int       // of batches, less those that have excused a failure
 }
 
 type batch[T any] struct {
@@ -68,9 +68,10 @@ func New[T any](
 	readMany func(ctx context.Context, keys []string) ([]T, error),
 ) *Batcher[T] {
 	return &Batcher[T]{
-		readOne:  readOne,
-		readMany: readMany,
-		yield:    runtime.Gosched,
+		readOne:     readOne,
+		readMany:    readMany,
+		yield:       runtime.Gosched,
+		pausedUntil: time.Now(),
 	}
 }
 
@@ -97,7 +98,7 @@ func (g *Batcher[T]) get(ctx context.Context, key string, unbatched int64) (T, e
 		return g.readAlone(ctx, key)
 	}
 	if index == 0 {
-		go g.send(b)
+		go g.send(b, unbatched == maxUnbatchedGets)
 	}
 
 	select {
@@ -155,7 +156,7 @@ func (g *Batcher[T]) join(ctx context.Context, key string) (*batch[T], int) {
 }
 
 // send reads the keys of a batch.
-func (g *Batcher[T]) send(b *batch[T]) {
+func (g *Batcher[T]) send(b *batch[T], remote bool) {
 	defer b.end()
 
 	g.yield()
@@ -163,6 +164,7 @@ func (g *Batcher[T]) send(b *batch[T]) {
 	if g.open == b {
 		g.open = nil
 	}
+	idle := time.Since(g.pausedUntil)
 	g.mu.Unlock()
 
 	if len(b.keys) == 1 {
@@ -183,9 +185,13 @@ func (g *Batcher[T]) send(b *batch[T]) {
 	case err == nil && len(items) == len(b.keys):
 		b.items.Store(&items)
 		g.noteSuccess()
+		g.pause(0)
 	case b.ctx.Err() != nil: // a caller that has left says nothing about the next batch
 	case time.Since(began) > longestExcused || !g.excuseFailure():
 		g.pause(pauseRatio * time.Since(began))
+		if remote { // or each of a series of rare bursts would take two round trips
+			g.pause(pauseRatio * min(idle, batchTimeout))
+		}
 	}
 }
 

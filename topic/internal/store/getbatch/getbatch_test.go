@@ -137,6 +137,25 @@ func TestABadKeyFailsOnlyItsCallAndPausesBatching(t *testing.T) {
 	})
 }
 
+func TestRareBurstsDoNotEachReadTwice(t *testing.T) {
+	run(t, func(t *testing.T, s *store) {
+		s.crowd(t.Context(), 10)
+		time.Sleep(time.Second)
+
+		bad := s.openBatch(t.Context(), "bad")
+		s.crowd(t.Context(), 10)
+		require.ErrorIs(t, <-bad, errBadKey)
+
+		time.Sleep(batchPause / 2)
+		requests, _ := s.crowd(t.Context(), 10)
+		require.Equal(t, 10, requests)
+
+		time.Sleep(batchPause / 2)
+		requests, _ = s.crowd(t.Context(), 10)
+		require.Equal(t, 1, requests)
+	})
+}
+
 func TestOnlyFrequentFailuresPauseBatching(t *testing.T) {
 	run(t, func(t *testing.T, s *store) {
 		// fail makes a batch fail, and reports whether the calls are still batched.
