@@ -24,7 +24,6 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/access"
 )
 
 // Cluster runs nodes with real raft, journals, databases and managers in virtual time, on
@@ -216,7 +215,10 @@ func (c *Cluster) CrashAll(survival simfs.Survival, ids ...raftlog.NodeID) {
 
 // Group returns the raft group of the node's replica of a partition, or nil if none is open.
 func (n *Node) Group(i storage.Incarnation, partition uint32) *raftlog.Group {
-	return n.Topics.Internals().Broker.(access.Inspector).Group(i, partition)
+	type inspector interface {
+		Group(topic storage.Incarnation, partition uint32) *raftlog.Group
+	}
+	return n.Topics.Internals().Broker.(inspector).Group(i, partition)
 }
 
 // Pass lets virtual time pass.
