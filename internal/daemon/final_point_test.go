@@ -425,6 +425,41 @@ func TestFinalPointWaitsForAMemberThatPauses(t *testing.T) {
 	})
 }
 
+// A member that is paused holds up the first points, and handles its signal only a moment after it has resumed.
+// A stalled store stands in for that pause.
+func TestFinalPointWaitsForASignalThatFollowsASlowPoint(t *testing.T) {
+	longtest.Skip(t)
+	virtual.Test(t, func(t *testing.T) {
+		s := startStoppable(t, 3, false)
+		l := s.startLoad()
+		writer := s.writer()
+		other, last := (writer+1)%3, (writer+2)%3
+
+		resumes := time.Now().Add(1300 * time.Millisecond)
+		s.store.SetFault(func(ctx context.Context, r bucket.Request, do func() error) error {
+			time.Sleep(time.Until(resumes))
+			return slowStore(ctx, r, do)
+		})
+
+		// While this point is stalled, all further requests share the next one.
+		awaitPoint := s.daemons[last].Node.Internals().Topics.Internals().Archiving.AwaitPoint
+		var stopping sync.WaitGroup
+		stopping.Go(func() { assert.NoError(t, awaitPoint(s.Within(5*time.Second))) })
+		time.Sleep(300 * time.Millisecond)
+
+		stopping.Go(func() { s.terminate(writer) })
+		stopping.Go(func() { s.terminate(other) })
+
+		assert.NoError(t, awaitPoint(s.Within(5*time.Second)))
+		time.Sleep(50 * time.Millisecond) // half of the time between polls
+		s.terminate(last)
+		stopping.Wait()
+
+		s.requireArchived(l)
+		require.Empty(t, s.warnings.All())
+	})
+}
+
 // A member that was gone before the stop is not waited for, whether or not its address refuses connections.
 func TestFinalPointDoesNotWaitForAMemberThatIsGone(t *testing.T) {
 	for _, vanishes := range []bool{false, true} {

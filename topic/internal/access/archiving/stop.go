@@ -111,9 +111,14 @@ func (m *Member) LastPoint(ctx context.Context, step time.Duration, hasStopped f
 
 	m.stage.Store(uint32(closing))
 	missed := map[storage.NodeID]int{}
-	all := m.askStages(ctx, hasStopped, missed)
-	for all.mustWait(time.Since(began) < signalSpread) && clock.Sleep(ctx, stagePoll, nil) == nil {
+	var all stages
+	for {
+		// A member that resumes after a pause can respond before it handles its signal, so it is asked twice.
+		firstToStay := all.count(staying) == 0
 		all = m.askStages(ctx, hasStopped, missed)
+		if !all.mustWait(firstToStay || time.Since(began) < signalSpread) || clock.Sleep(ctx, stagePoll, nil) != nil {
+			break
+		}
 	}
 
 	unfinished := all.count(stopping) + all.count(overdue)
