@@ -28,7 +28,7 @@ const (
 	// batchTimeout bounds the time that a call can lose because of another call's key.
 	batchTimeout = 250 * time.Millisecond
 	// pauseRatio is how many times as long as a failed batch took the calls are not batched afterwards. Otherwise large
-	// values, a slow disk or a slow link would make every call read its key twice.
+	// values, a slow disk or a slow link would make every call read its key twice. It also applies to the batch's size.
 	pauseRatio = 40
 	// batchPause is the longest pause, which follows a batch that has timed out or a read that was as slow.
 	batchPause = pauseRatio * batchTimeout
@@ -49,8 +49,9 @@ type Batcher[T any] struct {
 
 	mu          sync.Mutex
 	open        *batch[T] // not sent yet, or nil
-	pausedUntil time.Time // or when the last batch succeeded
-	successes   int       // of batches, less those that have excused a failure
+	pausedUntil time.Time
+	pausedCalls int // still to be read alone, or each of a series of rare bursts would read its keys twice
+	successes   int // of batches, less those that have excused a failure
 }
 
 type batch[T any] struct {
@@ -68,10 +69,9 @@ func New[T any](
 	readMany func(ctx context.Context, keys []string) ([]T, error),
 ) *Batcher[T] {
 	return &Batcher[T]{
-		readOne:     readOne,
-		readMany:    readMany,
-		yield:       runtime.Gosched,
-		pausedUntil: time.Now(),
+		readOne:  readOne,
+		readMany: readMany,
+		yield:    runtime.Gosched,
 	}
 }
 
@@ -98,7 +98,7 @@ func (g *Batcher[T]) get(ctx context.Context, key string, unbatched int64) (T, e
 		return g.readAlone(ctx, key)
 	}
 	if index == 0 {
-		go g.send(b, unbatched == maxUnbatchedGets)
+		go g.send(b)
 	}
 
 	select {
@@ -118,17 +118,18 @@ func (g *Batcher[T]) readAlone(ctx context.Context, key string) (T, error) {
 
 	// A batch would be just as slow, and time out.
 	if time.Since(began) >= batchTimeout {
-		g.pause(batchPause)
+		g.pause(batchPause, 0)
 	}
 	return item, err
 }
 
-// pause stops batching for at least d.
-func (g *Batcher[T]) pause(d time.Duration) {
+// pause stops batching for at least d, and for at least that many calls.
+func (g *Batcher[T]) pause(d time.Duration, calls int) {
 	until := time.Now().Add(d)
 
 	g.mu.Lock()
 	defer g.mu.Unlock()
+	g.pausedCalls = max(g.pausedCalls, calls)
 	if until.After(g.pausedUntil) {
 		g.pausedUntil = until
 	}
@@ -143,7 +144,8 @@ func (g *Batcher[T]) join(ctx context.Context, key string) (*batch[T], int) {
 
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if now.Before(g.pausedUntil) {
+	if now.Before(g.pausedUntil) || g.pausedCalls > 0 {
+		g.pausedCalls = max(g.pausedCalls-1, 0)
 		return nil, 0
 	}
 
@@ -156,7 +158,7 @@ func (g *Batcher[T]) join(ctx context.Context, key string) (*batch[T], int) {
 }
 
 // send reads the keys of a batch.
-func (g *Batcher[T]) send(b *batch[T], remote bool) {
+func (g *Batcher[T]) send(b *batch[T]) {
 	defer b.end()
 
 	g.yield()
@@ -164,7 +166,6 @@ func (g *Batcher[T]) send(b *batch[T], remote bool) {
 	if g.open == b {
 		g.open = nil
 	}
-	idle := time.Since(g.pausedUntil)
 	g.mu.Unlock()
 
 	if len(b.keys) == 1 {
@@ -174,7 +175,7 @@ func (g *Batcher[T]) send(b *batch[T], remote bool) {
 	// The timeout is not a deadline, because a read with a short deadline is soon sent to other replicas too.
 	began := time.Now()
 	timeout := time.AfterFunc(batchTimeout, func() {
-		g.pause(batchPause)
+		g.pause(batchPause, 0)
 		b.end()
 	})
 	defer timeout.Stop()
@@ -185,13 +186,9 @@ func (g *Batcher[T]) send(b *batch[T], remote bool) {
 	case err == nil && len(items) == len(b.keys):
 		b.items.Store(&items)
 		g.noteSuccess()
-		g.pause(0)
 	case b.ctx.Err() != nil: // a caller that has left says nothing about the next batch
 	case time.Since(began) > longestExcused || !g.excuseFailure():
-		g.pause(pauseRatio * time.Since(began))
-		if remote { // or each of a series of rare bursts would take two round trips
-			g.pause(pauseRatio * min(idle, batchTimeout))
-		}
+		g.pause(pauseRatio*time.Since(began), pauseRatio*len(b.keys))
 	}
 }
 

@@ -131,27 +131,29 @@ func TestABadKeyFailsOnlyItsCallAndPausesBatching(t *testing.T) {
 		requests, _ := s.crowd(t.Context(), 10)
 		require.Equal(t, 10, requests)
 
+		s.crowd(t.Context(), pauseRatio*11) // the failed batch had 11 keys
+		requests, _ = s.crowd(t.Context(), 10)
+		require.Equal(t, 10, requests, "many calls do not shorten the pause")
+
 		time.Sleep(pauseRatio * roundTrip)
 		requests, _ = s.crowd(t.Context(), 10)
 		require.Equal(t, 1, requests, "a quick failure has cost little")
 	})
 }
 
-func TestRareBurstsDoNotEachReadTwice(t *testing.T) {
+func TestFewOfASeriesOfRareBurstsReadTwice(t *testing.T) {
 	run(t, func(t *testing.T, s *store) {
-		s.crowd(t.Context(), 10)
-		time.Sleep(time.Second)
-
 		bad := s.openBatch(t.Context(), "bad")
-		s.crowd(t.Context(), 10)
+		s.crowd(t.Context(), 9)
 		require.ErrorIs(t, <-bad, errBadKey)
 
-		time.Sleep(batchPause / 2)
-		requests, _ := s.crowd(t.Context(), 10)
-		require.Equal(t, 10, requests)
+		for range pauseRatio {
+			time.Sleep(time.Minute)
+			requests, _ := s.crowd(t.Context(), 10)
+			require.Equal(t, 10, requests)
+		}
 
-		time.Sleep(batchPause / 2)
-		requests, _ = s.crowd(t.Context(), 10)
+		requests, _ := s.crowd(t.Context(), 10)
 		require.Equal(t, 1, requests)
 	})
 }
@@ -177,7 +179,7 @@ func TestOnlyFrequentFailuresPauseBatching(t *testing.T) {
 		require.False(t, fail(), "a long series of successes excuses only a few failures")
 
 		time.Sleep(batchPause)
-		for range 2 * pauseRatio {
+		for range 4 * pauseRatio { // the first quarter ends the pause
 			s.crowd(t.Context(), 10)
 		}
 		s.distance = longestExcused
