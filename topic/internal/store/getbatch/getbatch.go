@@ -28,7 +28,7 @@ const (
 	// batchTimeout bounds the time that a call can lose because of another call's key.
 	batchTimeout = 250 * time.Millisecond
 	// pauseRatio is how many times as long as a failed batch took the calls are not batched afterwards. Otherwise large
-	// values, a slow disk or a slow link would make every call read its key twice. It also applies to the batch's size.
+	// values, a slow disk or a slow link would make every call read its key twice.
 	pauseRatio = 40
 	// batchPause is the longest pause, which follows a batch that has timed out or a read that was as slow.
 	batchPause = pauseRatio * batchTimeout
@@ -50,7 +50,6 @@ type Batcher[T any] struct {
 	mu          sync.Mutex
 	open        *batch[T] // not sent yet, or nil
 	pausedUntil time.Time
-	pausedCalls int // still to be read alone, or each of a series of rare bursts would read its keys twice
 	successes   int // of batches, less those that have excused a failure
 }
 
@@ -118,18 +117,17 @@ func (g *Batcher[T]) readAlone(ctx context.Context, key string) (T, error) {
 
 	// A batch would be just as slow, and time out.
 	if time.Since(began) >= batchTimeout {
-		g.pause(batchPause, 0)
+		g.pause(batchPause)
 	}
 	return item, err
 }
 
-// pause stops batching for at least d, and for at least that many calls.
-func (g *Batcher[T]) pause(d time.Duration, calls int) {
+// pause stops batching for at least d.
+func (g *Batcher[T]) pause(d time.Duration) {
 	until := time.Now().Add(d)
 
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.pausedCalls = max(g.pausedCalls, calls)
 	if until.After(g.pausedUntil) {
 		g.pausedUntil = until
 	}
@@ -144,8 +142,7 @@ func (g *Batcher[T]) join(ctx context.Context, key string) (*batch[T], int) {
 
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if now.Before(g.pausedUntil) || g.pausedCalls > 0 {
-		g.pausedCalls = max(g.pausedCalls-1, 0)
+	if now.Before(g.pausedUntil) {
 		return nil, 0
 	}
 
@@ -175,7 +172,7 @@ func (g *Batcher[T]) send(b *batch[T]) {
 	// The timeout is not a deadline, because a read with a short deadline is soon sent to other replicas too.
 	began := time.Now()
 	timeout := time.AfterFunc(batchTimeout, func() {
-		g.pause(batchPause, 0)
+		g.pause(batchPause)
 		b.end()
 	})
 	defer timeout.Stop()
@@ -188,7 +185,7 @@ func (g *Batcher[T]) send(b *batch[T]) {
 		g.noteSuccess()
 	case b.ctx.Err() != nil: // a caller that has left says nothing about the next batch
 	case time.Since(began) > longestExcused || !g.excuseFailure():
-		g.pause(pauseRatio*time.Since(began), pauseRatio*len(b.keys))
+		g.pause(pauseRatio * time.Since(began))
 	}
 }
 

@@ -131,30 +131,9 @@ func TestABadKeyFailsOnlyItsCallAndPausesBatching(t *testing.T) {
 		requests, _ := s.crowd(t.Context(), 10)
 		require.Equal(t, 10, requests)
 
-		s.crowd(t.Context(), pauseRatio*11) // the failed batch had 11 keys
-		requests, _ = s.crowd(t.Context(), 10)
-		require.Equal(t, 10, requests, "many calls do not shorten the pause")
-
 		time.Sleep(pauseRatio * roundTrip)
 		requests, _ = s.crowd(t.Context(), 10)
 		require.Equal(t, 1, requests, "a quick failure has cost little")
-	})
-}
-
-func TestFewOfASeriesOfRareBurstsReadTwice(t *testing.T) {
-	run(t, func(t *testing.T, s *store) {
-		bad := s.openBatch(t.Context(), "bad")
-		s.crowd(t.Context(), 9)
-		require.ErrorIs(t, <-bad, errBadKey)
-
-		for range pauseRatio {
-			time.Sleep(time.Minute)
-			requests, _ := s.crowd(t.Context(), 10)
-			require.Equal(t, 10, requests)
-		}
-
-		requests, _ := s.crowd(t.Context(), 10)
-		require.Equal(t, 1, requests)
 	})
 }
 
@@ -179,7 +158,7 @@ func TestOnlyFrequentFailuresPauseBatching(t *testing.T) {
 		require.False(t, fail(), "a long series of successes excuses only a few failures")
 
 		time.Sleep(batchPause)
-		for range 4 * pauseRatio { // the first quarter ends the pause
+		for range 2 * pauseRatio {
 			s.crowd(t.Context(), 10)
 		}
 		s.distance = longestExcused
