@@ -75,6 +75,9 @@ func onHostNetwork(t *testing.T, hook func(method string), test func(c *testclus
 		c.MoveTo(1, "node-2")
 		c.StartAll()
 		test(c)
+
+		// The cleanup kills the nodes, but cannot cut this network. A busy one would send acknowledgements that are not recorded.
+		synctest.Wait()
 	})
 }
 
