@@ -264,7 +264,7 @@ func (c candidate) Await(ctx context.Context, ticket archiving.Ticket) (archivin
 // the store until ctx ends. Concurrent calls share a point.
 //
 // If a member's ingress cannot be flushed within the node's CallTimeout, the error names that member.
-// Other errors are ErrOff, *stele.MemberOnlyError, and backup.ErrGap if records were removed first.
+// Other errors are ErrOff, *stele.MemberOnlyError, and backup.ErrGap if a point during the call finds records removed.
 func Sync(ctx context.Context, node *stele.Node) (err error) {
 	m, err := connect(ctx, node, "archive.Sync", since.Archive)
 	if err != nil {

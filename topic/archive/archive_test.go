@@ -239,6 +239,12 @@ func TestDisableEndsTheHold(t *testing.T) {
 		require.ErrorIs(s, Sync(s.Ctx, s.Current()), ErrOff)
 		time.Sleep(3 * time.Second)
 		require.NoError(s, s.Current().DeleteRecords(s.Ctx, stele.TopicPartition{Topic: "t"}, 1))
+
+		// Sync reports only a loss that is found during the call, so the first point must not overtake it.
+		s.store.SetFault(func(_ context.Context, _ bucket.Request, do func() error) error {
+			time.Sleep(time.Millisecond)
+			return do()
+		})
 		s.archive(0, s.Node(0))
 		require.ErrorIs(s, Sync(s.Ctx, s.Current()), backup.ErrGap)
 		require.EqualValues(s, 2, s.status().Point)
