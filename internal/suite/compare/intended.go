@@ -36,6 +36,16 @@ var intended = []change{{
 	scenario: "^seed 5:",
 	figures:  "queue/after/.*-ms",
 	reason:   "More jobs are accepted around the stop of two members, so the backlog afterwards is longer.",
+}, {
+	releases: []string{"4597e233"},
+	scenario: "^seed 18:",
+	figures:  "get/during/success",
+	reason:   "Two of three members stop while the store is down. In the release, they took 11 s longer, and served reads meanwhile.",
+}, {
+	releases: []string{"4597e233"},
+	scenario: "^seed 84:",
+	figures:  "queue/before/p95-ms",
+	reason:   "Slow jobs finish during the stop of all members. In the release, they became dead letters, which have no latency.",
 }}
 
 // splitIntended separates the regressions from the figures that a listed change explains.
