@@ -761,3 +761,31 @@ func TestStopEndsWithoutTheStore(t *testing.T) {
 		})
 	}
 }
+
+// Such records are only on the disk of the node that accepted them, so the operator must keep that disk.
+func TestStopWarnsOfAcceptedRecordsThatItCannotDeliver(t *testing.T) {
+	longtest.Skip(t)
+	for name, test := range map[string]struct {
+		fullDisks []int
+		warnings  int
+	}{
+		"delivered":     {},
+		"not delivered": {fullDisks: []int{1, 2}, warnings: 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			virtual.Test(t, func(t *testing.T) {
+				s := startStoppable(t, 3, false)
+				for _, i := range test.fullDisks {
+					s.sim.Fill(i, 4<<20)
+				}
+				time.Sleep(10 * time.Second)
+
+				_, err := s.sim.Node(0).Accept(s.Ctx, "t", stele.Record{Value: []byte("second")})
+				require.NoError(t, err)
+
+				s.terminateAll(0)
+				require.Equal(t, test.warnings, s.warnings.FilterMessageSnippet(mayLack).Len())
+			})
+		})
+	}
+}
