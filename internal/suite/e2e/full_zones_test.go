@@ -15,11 +15,13 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
+	"github.com/stelelog/stele/transport"
 )
 
 const (
 	fullPartitions = 4
 	fullReserve    = 4 << 20
+	fullRecord     = 32 << 10
 )
 
 // fullZones is a cluster whose writers have filled a node in each of the zones a, b and c, and keep retrying.
@@ -43,6 +45,7 @@ func fillZones(t *testing.T, capacities []int64, test func(*fullZones)) {
 		cfg.Tick = 100 * time.Millisecond
 		cfg.DiskReserve = fullReserve
 		cfg.JournalBytes = 256 << 10
+		cfg.Transport = pacedTransport{cfg.Transport}
 	}
 	testcluster.Run(t, testcluster.Options{Config: config, NoMetadataHashes: true}, func(c *testcluster.Cluster) {
 		z := &fullZones{Cluster: c}
@@ -72,12 +75,34 @@ func fillZones(t *testing.T, capacities []int64, test func(*fullZones)) {
 	})
 }
 
+// A pacedTransport receives the size of the reserve in a second, which is the most that Config.DiskReserve allows.
+// In virtual time, a catch-up would otherwise be instant, and fill a disk between two checks of its free space.
+type pacedTransport struct{ transport.Transport }
+
+func (t pacedTransport) Start(id transport.Identity, h transport.Handler) error {
+	return t.Transport.Start(id, pacedHandler{Handler: h, busy: make(chan struct{}, 1)})
+}
+
+type pacedHandler struct {
+	transport.Handler
+	busy chan struct{} // not a mutex, which would stop virtual time
+}
+
+func (h pacedHandler) HandleFrame(from transport.Peer, class transport.Class, frame []byte) {
+	if len(frame) >= fullRecord {
+		h.busy <- struct{}{}
+		time.Sleep(time.Duration(len(frame)) * time.Second / fullReserve)
+		<-h.busy
+	}
+	h.Handler.HandleFrame(from, class, frame)
+}
+
 func (z *fullZones) startIn(i int, zone rune) {
 	z.StartWith(i, func(cfg *stele.Config) { cfg.Zone = string(zone) })
 }
 
 func (z *fullZones) write(ctx context.Context, p *stele.Producer, partition uint32) {
-	value := make([]byte, 32<<10)
+	value := make([]byte, fullRecord)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(value)
 	for testcluster.SleepIn(ctx, time.Second) {
 		call, cancel := context.WithTimeout(ctx, 2*time.Second)
