@@ -45,6 +45,7 @@ func (n *Node) components() adapter.Parts {
 		c.Meta = p.meta
 		c.Topics = p.topics
 		c.Groups = p.groups
+		c.Ingress = p.ingress
 		c.States = p.states
 		c.Transactions = p.txns
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/group"
+	"github.com/stelelog/stele/topic/ingress"
 	"github.com/stelelog/stele/topic/statehost"
 	"github.com/stelelog/stele/topic/txn"
 )
@@ -70,6 +71,7 @@ type Parts struct {
 	Meta    *metastore.Store
 	Topics  *topic.Manager
 	Groups  *group.Service
+	Ingress *ingress.Service
 	States  *statehost.Service
 
 	Transactions *txn.Service

@@ -274,6 +274,9 @@ func (d *Daemon) close(signals <-chan os.Signal) error {
 			d.Log.Error("stopped with records still in a producer", zap.Error(lost))
 		}
 	}
+	if in := d.Node.Internals().Ingress; in != nil && d.flags.Archive.Store != nil && in.Stats().BacklogBytes > 0 {
+		d.Log.Warn("stopped with accepted records that the archive may lack until this node runs again")
+	}
 
 	switch {
 	case errors.Is(late, context.DeadlineExceeded):

@@ -765,27 +765,65 @@ func TestStopEndsWithoutTheStore(t *testing.T) {
 // Such records are only on the disk of the node that accepted them, so the operator must keep that disk.
 func TestStopWarnsOfAcceptedRecordsThatItCannotDeliver(t *testing.T) {
 	longtest.Skip(t)
+	fillOthers := func(s *stoppable) {
+		s.sim.Fill(1, 4<<20)
+		s.sim.Fill(2, 4<<20)
+		time.Sleep(10 * time.Second)
+	}
+
 	for name, test := range map[string]struct {
-		fullDisks []int
-		warnings  int
+		before   func(*stoppable)
+		warnings int
 	}{
-		"delivered":     {},
-		"not delivered": {fullDisks: []int{1, 2}, warnings: 1},
+		"delivered":     {before: func(*stoppable) {}},
+		"not delivered": {before: fillOthers, warnings: 1},
+		"delivered after the flush": {before: func(s *stoppable) {
+			fillOthers(s)
+			s.work[1] = func() {
+				time.Sleep(2 * time.Second)
+				s.sim.Fill(1, 1<<30)
+				time.Sleep(8 * time.Second)
+			}
+		}},
+		"before the node is ready": {warnings: 1, before: func(s *stoppable) {
+			fillOthers(s)
+			s.daemons[0].archiver.Swap(nil).Close()
+		}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			virtual.Test(t, func(t *testing.T) {
 				s := startStoppable(t, 3, false)
-				for _, i := range test.fullDisks {
-					s.sim.Fill(i, 4<<20)
-				}
-				time.Sleep(10 * time.Second)
-
+				test.before(s)
 				_, err := s.sim.Node(0).Accept(s.Ctx, "t", stele.Record{Value: []byte("second")})
 				require.NoError(t, err)
 
 				s.terminateAll(0)
-				require.Equal(t, test.warnings, s.warnings.FilterMessageSnippet(mayLack).Len())
+				require.Equal(t, test.warnings, s.warnings.FilterMessageSnippet("accepted records").Len())
 			})
 		})
 	}
+}
+
+// The member that stays misses every other poll.
+func TestMemberThatKeepsStallingDoesNotHoldUpTheStop(t *testing.T) {
+	longtest.Skip(t)
+	virtual.Test(t, func(t *testing.T) {
+		s := startStoppable(t, 3, false)
+		writer := s.writer()
+		stalling := (writer + 1) % 3
+
+		var running sync.WaitGroup
+		defer running.Wait()
+		running.Go(func() {
+			for range 60 {
+				s.sim.Isolate(stalling)
+				time.Sleep(600 * time.Millisecond) // a poll's timeout, and the pause before the next
+				s.sim.Rejoin(stalling)
+				time.Sleep(100 * time.Millisecond)
+			}
+		})
+
+		running.Go(func() { assert.Less(t, s.terminate((writer+2)%3), stopTimeout) })
+		require.Less(t, s.terminate(writer), stopTimeout)
+	})
 }

@@ -85,7 +85,7 @@ func (m *Member) AnnounceStop(limit time.Duration) {
 //
 // Each of its two points gets at most step. Between them, it waits for each other member within the limit of that
 // member's AnnounceStop. hasStopped reports whether a member that does not respond has announced its stop.
-func (m *Member) LastPoint(ctx context.Context, step time.Duration, hasStopped func(storage.NodeID) bool) (err error) {
+func (m *Member) LastPoint(ctx context.Context, step time.Duration, hasStopped func(storage.NodeID) bool) error {
 	m.AnnounceStop(3 * step) // for the flush, the first point and the recall
 	began := time.Now()
 	within := func(limit time.Duration, f func(context.Context) error) error {
@@ -95,11 +95,10 @@ func (m *Member) LastPoint(ctx context.Context, step time.Duration, hasStopped f
 	}
 
 	// Accepted records are in no partition yet. Those that cannot be delivered stay on this node's disk.
-	undelivered := within(step/4, func(ctx context.Context) error { return m.Flush(ctx, m.Env.Node) })
-	defer func() { err = errors.Join(err, undelivered) }()
+	_ = within(step/4, func(ctx context.Context) error { return m.Flush(ctx, m.Env.Node) })
 
 	// This point also leaves little for a final one to copy while writes wait.
-	err = within(step, m.AwaitPoint)
+	err := within(step, m.AwaitPoint)
 	if ctx.Err() != nil {
 		return err
 	}
@@ -113,11 +112,12 @@ func (m *Member) LastPoint(ctx context.Context, step time.Duration, hasStopped f
 	m.stage.Store(uint32(closing))
 	missed := map[storage.NodeID]int{}
 	var all stages
+	seenStaying := false
 	for {
 		// A member that resumes after a pause can respond before it handles its signal, so it is asked twice.
-		firstToStay := all.count(staying) == 0
+		seenStaying = seenStaying || all.count(staying) > 0
 		all = m.askStages(ctx, hasStopped, missed)
-		if !all.mustWait(firstToStay || time.Since(began) < signalSpread) || clock.Sleep(ctx, stagePoll, nil) != nil {
+		if !all.mustWait(!seenStaying || time.Since(began) < signalSpread) || clock.Sleep(ctx, stagePoll, nil) != nil {
 			break
 		}
 	}
