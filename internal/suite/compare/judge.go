@@ -72,6 +72,22 @@ func someRunLacks(all runs, names []string) bool {
 	return slices.ContainsFunc(names, func(name string) bool { return len(all.values(name)) < len(all) })
 }
 
+// minValues is how many values of a figure each build needs for a verdict. If the builds are alike, all three
+// values of one are worse than all three of the other in one case of 20. With three against two, it is one of 10.
+const minValues = 3
+
+// splitRare separates the figures that too few runs have for a verdict.
+func splitRare(release, tree runs, names []string) (judged, rare []string) {
+	for _, name := range names {
+		if min(len(release.values(name)), len(tree.values(name))) < minValues {
+			rare = append(rare, name)
+		} else {
+			judged = append(judged, name)
+		}
+	}
+	return judged, rare
+}
+
 // succeedsMore reports whether clearly more calls of some feature succeed on the tree in a phase.
 func succeedsMore(release, tree runs, phase string) bool {
 	for name := range namesOf(release, tree) {

@@ -54,6 +54,20 @@ func TestOnlyAShareOrALatencyCanBeMissing(t *testing.T) {
 	assert.False(t, someRunLacks(runs{{letters: 1}, {}}, []string{letters}))
 }
 
+func TestAFigureThatFewRunsHaveGetsNoVerdict(t *testing.T) {
+	const median, letters = "put/after/median-ms", "queue/during/dead-letters"
+	names := []string{median, letters}
+	tree := runs{{median: 900, letters: 9}, {median: 900, letters: 9}, {median: 900, letters: 9}}
+
+	judged, rare := splitRare(runs{{median: 10}, {median: 10}, {}}, tree, names)
+	assert.Equal(t, []string{letters}, judged)
+	assert.Equal(t, []string{median}, rare)
+
+	judged, rare = splitRare(each(median, 10, 10, 10), tree, names)
+	assert.Equal(t, names, judged)
+	assert.Empty(t, rare)
+}
+
 func TestAChangeExcusesOnlyItsOwnFiguresSeedsAndReleases(t *testing.T) {
 	changes := []change{{
 		releases: []string{"old"},

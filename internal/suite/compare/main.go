@@ -136,6 +136,8 @@ func (c comparison) try(seed uint64, verbose bool) (text string, passed bool) {
 		}
 	}
 
+	regressions, rare := splitRare(release, tree, regressions)
+
 	var b strings.Builder
 	verdict := "ok"
 	if len(regressions) > 0 {
@@ -150,6 +152,8 @@ func (c comparison) try(seed uint64, verbose bool) (text string, passed bool) {
 			mark = "WORSE"
 		case slices.Contains(excused, name):
 			mark = "intended"
+		case slices.Contains(rare, name):
+			mark = "too few"
 		case !verbose:
 			continue
 		}
