@@ -126,7 +126,7 @@ func TestFiftySendersKeepUsefulWork(t *testing.T) {
 	longtest.Skip(t)
 	virtual.Test(t, func(t *testing.T) {
 		// The senders overshoot together now and then, so a short count varies too much.
-		const seconds = 120
+		const seconds = 300
 		l := &load{cluster: start(t, member, 1, smallestMemory)}
 		l.writer = recordsOfClients(l.cluster, 50)
 		defer l.calls.Wait()
