@@ -94,7 +94,7 @@ func (m *Member) LastPoint(ctx context.Context, step time.Duration, hasStopped f
 		return f(ctx)
 	}
 
-	// Accepted records are in no partition yet. Those that cannot be delivered stay on this node's disk.
+	// Accepted records are in no partition yet. They may still be delivered after an error, so the caller checks at the end.
 	_ = within(step/4, func(ctx context.Context) error { return m.Flush(ctx, m.Env.Node) })
 
 	// This point also leaves little for a final one to copy while writes wait.
