@@ -267,10 +267,18 @@ func (c *cluster) countDeadLetters() {
 	ctx, cancel := context.WithTimeout(c.ctx, time.Minute)
 	defer cancel()
 
-	reader, err := c.Node(c.bystander()).NewTopicReader(ctx, stele.TopicReaderConfig{
+	node := c.Node(c.bystander())
+	cfg := stele.TopicReaderConfig{
 		Topics:    []string{"dead"},
 		StopAtEnd: true,
-	})
+	}
+
+	// The disks may still be writing the backlog of an outage, for longer than a read of the metadata waits.
+	reader, err := node.NewTopicReader(ctx, cfg)
+	for errors.Is(err, stele.ErrRetry) && ctx.Err() == nil {
+		time.Sleep(time.Second)
+		reader, err = node.NewTopicReader(ctx, cfg)
+	}
 	require.NoError(c.t, err)
 	defer reader.Close()
 
