@@ -38,9 +38,15 @@ var intended = []change{{
 	reason:   "More jobs are accepted around the stop of two members, so the backlog afterwards is longer.",
 }, {
 	releases: []string{"4597e233"},
-	scenario: "^seed 18:",
-	figures:  "get/during/success",
-	reason:   "Two of three members stop while the store is down. In the release, they took 11 s longer, and served reads meanwhile.",
+	scenario: `archive with.*and 1 more`,
+	figures:  ".*/during/success",
+	reason: "Two members that are told to stop together do so at once, as both builds do without an archive. In the release, " +
+		"they waited in vain for their last points, and served calls meanwhile.",
+}, {
+	releases: []string{"4597e233"},
+	scenario: "^seed 137:",
+	figures:  "produce-rarely/after/success",
+	reason:   "Two members stop 2 s sooner, so the last to return has more to catch up on. Its slow disk fails one more call of eight.",
 }, {
 	releases: []string{"4597e233"},
 	scenario: "^seed 84:",
