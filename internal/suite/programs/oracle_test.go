@@ -22,6 +22,9 @@ type oracle struct {
 
 	metadata   raftGroup
 	partitions map[stele.TopicPartition]raftGroup
+
+	// outdated has the placement that each node knows whose disk writes nothing.
+	outdated []map[stele.TopicPartition]raftGroup
 }
 
 // A link is one direction between two nodes.
@@ -121,8 +124,18 @@ func consumes(coordinator, partition stele.TopicPartition) promise {
 		members := o.all(func(i int) bool {
 			return o.healthy(i) && slices.ContainsFunc(o.leaders(o.partitions[coordinator]), func(l int) bool { return o.reaches(i, l) })
 		})
-		return len(members) > 0 && every(members, func(i int) bool { return uses(i, coordinator, partition)(o) })
+		served := every(members, func(i int) bool { return uses(i, coordinator, partition)(o) })
+		return len(members) > 0 && served && !o.movedAway(partition)
 	}
+}
+
+// movedAway reports whether a partition has left all the nodes on which a node with an outdated placement looks for it.
+func (o *oracle) movedAway(tp stele.TopicPartition) bool {
+	holds := func(i int) bool { return slices.Contains(o.partitions[tp].voters, i) }
+
+	return slices.ContainsFunc(o.outdated, func(known map[stele.TopicPartition]raftGroup) bool {
+		return !slices.ContainsFunc(known[tp].assigned, holds)
+	})
 }
 
 func (p promise) and(q promise) promise { return func(o *oracle) bool { return p(o) && q(o) } }
@@ -135,6 +148,26 @@ func (o *oracle) mustRebuild(g raftGroup) bool {
 	})
 	return slices.ContainsFunc(g.assigned, func(i int) bool { return slices.Contains(o.down, i) }) &&
 		o.available(g) && every(leaders, func(l int) bool { return o.serves(l, o.metadata) }) && len(spares) > 0
+}
+
+func TestOracleExcusesAGroupOnlyIfEveryReplicaHasMoved(t *testing.T) {
+	coordinator := stele.TopicPartition{Topic: "+coord"}
+	events := stele.TopicPartition{Topic: "events"}
+	on := func(nodes ...int) raftGroup { return raftGroup{voters: nodes, assigned: nodes} }
+
+	promised := func(before, now raftGroup) bool {
+		return consumes(coordinator, events)(&oracle{
+			nodes:      5,
+			badDisk:    []int{4},
+			metadata:   on(0, 1, 2),
+			partitions: map[stele.TopicPartition]raftGroup{coordinator: on(0, 1, 2), events: now},
+			outdated:   []map[stele.TopicPartition]raftGroup{{events: before}},
+		})
+	}
+
+	require.True(t, promised(on(0), on(0)))
+	require.True(t, promised(on(0, 1, 4), on(1, 2, 3)))
+	require.False(t, promised(on(0), on(3)))
 }
 
 func TestProgressOracle(t *testing.T) {

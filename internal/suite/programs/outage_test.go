@@ -280,6 +280,12 @@ func (o *outage) inject(f fault) {
 	}
 	o.note("%s: node %d, peer %d, total %v", f.kind, f.node, f.peer, f.total)
 	o.faults.add(f)
+
+	// Such a node cannot store changes of the metadata.
+	if f.total && (f.kind == fullDisk || f.kind == slowDisk) {
+		o.faults.outdated = append(o.faults.outdated, o.look().partitions)
+	}
+
 	switch f.kind {
 	case deadNode:
 		c.PowerLoss(f.node)
