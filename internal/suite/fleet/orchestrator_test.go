@@ -323,6 +323,9 @@ func (o orchestrator) shortGrace() {
 func (o orchestrator) rebootAll() {
 	o.stop(o.upTo(time.Minute>>o.rng.IntN(5)), o.all()...)
 	o.start(o.all()...)
+
+	// A node lists no replica until it is ready, so settle would allow no time for copying.
+	o.await(time.Minute, func() error { return nil })
 	o.settle()
 }
 
