@@ -282,6 +282,7 @@ func TestAnExpiredCursorStopsABrowser(t *testing.T) {
 			require.NoError(t, in.append(t.Context(), "order", fmt.Sprint(i)))
 		}
 		cursor := in.firstCursor(t)
+		in.requireCount(t, "order", 3) // or a deletion could overtake the view, and every request would get 503
 
 		require.NoError(t, c.Node(0).DeleteRecords(t.Context(), orders, 1))
 		require.NoError(t, in.follow(t.Context(), cursor, func(event, string) bool { return false }), "it has missed nothing")
@@ -322,6 +323,8 @@ func TestAStreamThatIsOvertakenEndsWithAnExpiredID(t *testing.T) {
 		for i := range events {
 			require.NoError(t, in.append(t.Context(), "order", fmt.Sprint(i, strings.Repeat("x", 60<<10))))
 		}
+		in.requireCount(t, "order", events) // or the deletion could overtake the view too, and every request would get 503
+
 		orders := stele.TopicPartition{Topic: "events", Partition: stele.PartitionOf([]byte("order"), 4)}
 		require.NoError(t, c.Node(0).DeleteRecords(t.Context(), orders, events))
 
