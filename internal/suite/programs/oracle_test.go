@@ -130,6 +130,7 @@ func consumes(coordinator, partition stele.TopicPartition) promise {
 }
 
 // movedAway reports whether a partition has left all the nodes on which a node with an outdated placement looks for it.
+// That node always has a consumer of each group: disks fail only on founders, and each of them runs the application.
 func (o *oracle) movedAway(tp stele.TopicPartition) bool {
 	holds := func(i int) bool { return slices.Contains(o.partitions[tp].voters, i) }
 
