@@ -23,8 +23,13 @@ type oracle struct {
 	metadata   raftGroup
 	partitions map[stele.TopicPartition]raftGroup
 
-	// outdated has the placement that each node knows whose disk writes nothing.
-	outdated []map[stele.TopicPartition]raftGroup
+	outdated []outdatedNode
+}
+
+// An outdatedNode has a disk that writes nothing, so it keeps the placement that it knew when the disk failed.
+type outdatedNode struct {
+	node  int
+	known map[stele.TopicPartition]raftGroup
 }
 
 // A link is one direction between two nodes.
@@ -121,21 +126,24 @@ func sends(from stele.TopicPartition, to ...stele.TopicPartition) promise {
 // reaches the coordinator may own the partition.
 func consumes(coordinator, partition stele.TopicPartition) promise {
 	return func(o *oracle) bool {
-		members := o.all(func(i int) bool {
-			return o.healthy(i) && slices.ContainsFunc(o.leaders(o.partitions[coordinator]), func(l int) bool { return o.reaches(i, l) })
-		})
+		members := o.all(func(i int) bool { return o.healthy(i) && o.inGroup(i, coordinator) })
 		served := every(members, func(i int) bool { return uses(i, coordinator, partition)(o) })
-		return len(members) > 0 && served && !o.movedAway(partition)
+		return len(members) > 0 && served && !o.movedAway(coordinator, partition)
 	}
 }
 
-// movedAway reports whether a partition has left all the nodes on which a node with an outdated placement looks for it.
-// That node always has a consumer of each group: disks fail only on founders, and each of them runs the application.
-func (o *oracle) movedAway(tp stele.TopicPartition) bool {
+// inGroup reports whether a consumer on node i can stay a member of the group with the given coordinator.
+func (o *oracle) inGroup(i int, coordinator stele.TopicPartition) bool {
+	return slices.ContainsFunc(o.leaders(o.partitions[coordinator]), func(l int) bool { return o.reaches(i, l) })
+}
+
+// movedAway reports whether a partition has left all the nodes on which a group's member on an outdatedNode looks for it.
+// Such a node always has a consumer of each group: disks fail only on founders, and each of them runs the application.
+func (o *oracle) movedAway(coordinator, tp stele.TopicPartition) bool {
 	holds := func(i int) bool { return slices.Contains(o.partitions[tp].voters, i) }
 
-	return slices.ContainsFunc(o.outdated, func(known map[stele.TopicPartition]raftGroup) bool {
-		return !slices.ContainsFunc(known[tp].assigned, holds)
+	return slices.ContainsFunc(o.outdated, func(n outdatedNode) bool {
+		return o.inGroup(n.node, coordinator) && !slices.ContainsFunc(n.known[tp].assigned, holds)
 	})
 }
 
@@ -156,19 +164,21 @@ func TestOracleExcusesAGroupOnlyIfEveryReplicaHasMoved(t *testing.T) {
 	events := stele.TopicPartition{Topic: "events"}
 	on := func(nodes ...int) raftGroup { return raftGroup{voters: nodes, assigned: nodes} }
 
-	promised := func(before, now raftGroup) bool {
+	promised := func(before, now raftGroup, down ...int) bool {
 		return consumes(coordinator, events)(&oracle{
 			nodes:      5,
+			down:       down,
 			badDisk:    []int{4},
 			metadata:   on(0, 1, 2),
 			partitions: map[stele.TopicPartition]raftGroup{coordinator: on(0, 1, 2), events: now},
-			outdated:   []map[stele.TopicPartition]raftGroup{{events: before}},
+			outdated:   []outdatedNode{{4, map[stele.TopicPartition]raftGroup{events: before}}},
 		})
 	}
 
 	require.True(t, promised(on(0), on(0)))
 	require.True(t, promised(on(0, 1, 4), on(1, 2, 3)))
 	require.False(t, promised(on(0), on(3)))
+	require.True(t, promised(on(0), on(3), 4), "the consumer of a dead node keeps no partition")
 }
 
 func TestProgressOracle(t *testing.T) {

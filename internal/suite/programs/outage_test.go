@@ -283,7 +283,7 @@ func (o *outage) inject(f fault) {
 
 	// Such a node cannot store changes of the metadata.
 	if f.total && (f.kind == fullDisk || f.kind == slowDisk) {
-		o.faults.outdated = append(o.faults.outdated, o.look().partitions)
+		o.faults.outdated = append(o.faults.outdated, outdatedNode{f.node, o.look().partitions})
 	}
 
 	switch f.kind {
