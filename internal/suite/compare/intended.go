@@ -38,8 +38,8 @@ var intended = []change{{
 	reason:   "More jobs are accepted around the stop of two members, so the backlog afterwards is longer.",
 }, {
 	releases: []string{"4597e233"},
-	scenario: `archive with.*and 1 more`,
-	figures:  ".*/during/success",
+	scenario: "^seed (18|129|137|303):",
+	figures:  "(cluster|get|get-large|lease|produce-async|produce-rarely)/during/success",
 	reason: "Two members that are told to stop together do so at once, as both builds do without an archive. In the release, " +
 		"they waited in vain for their last points, and served calls meanwhile.",
 }, {
