@@ -17,7 +17,7 @@ import (
 const (
 	upgradeName = "upgrade"
 	// oldCommit is the last release, and oldVersion its newest cluster version.
-	oldCommit  = "4597e233"
+	oldCommit  = "a9ec1f63"
 	oldVersion = 9
 )
 
