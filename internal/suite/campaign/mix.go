@@ -46,6 +46,9 @@ func mixStory(ctx context.Context, c *campaign) error {
 			for k, v := range r.victims {
 				r.victims[k] = members[v]
 			}
+
+			// A round injects faults, so it must not be judged as part of the graceful step before it.
+			c.ledger.begin(phase{name: "a round"})
 			err = c.round(ctx, r)
 		}
 		if err != nil {
