@@ -18,7 +18,6 @@ require (
 	golang.org/x/sync v0.24.0
 	golang.org/x/text v0.43.0
 	google.golang.org/genproto v0.0.0-20230803162519-f966b187b2e5 // see internal/minversions
-	google.golang.org/grpc v1.79.3 // see internal/minversions
 	google.golang.org/protobuf v1.36.12
 	pgregory.net/rapid v1.3.0
 )

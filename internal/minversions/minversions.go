@@ -1,17 +1,14 @@
 //go:build minversions
 
-// Package minversions keeps "go mod tidy" from dropping two requirements of go.mod. It is never
-// built, so no program links or downloads these modules because of it.
+// Package minversions keeps "go mod tidy" from dropping the requirement of genproto from go.mod. It
+// is never built, so no program links or downloads genproto because of it.
 //
-// Pebble's dependency github.com/cockroachdb/errors requires old versions of both. A host program
-// inherits them unless this module requires later ones. Any package of each module will do.
+// Pebble's dependency github.com/cockroachdb/errors requires an old genproto, which still contains
+// googleapis/rpc. That package has since become a module of its own. A host program that adds gRPC
+// would have both modules, and the import would be ambiguous.
+//
+// Require no other module that Stele does not link. Its own requirements would raise the versions
+// of the host's libraries, perhaps only in part. .ci/host checks this.
 package minversions
 
-import (
-	// The old genproto still contains googleapis/rpc, which has since become a module of its own.
-	// A host that adds gRPC would have both, and the import would be ambiguous.
-	_ "google.golang.org/genproto/protobuf/field_mask"
-
-	// A host's first import of gRPC gets the version that is already required, and the old one lacks NewClient.
-	_ "google.golang.org/grpc/serviceconfig"
-)
+import _ "google.golang.org/genproto/protobuf/field_mask" // any package of the module will do
