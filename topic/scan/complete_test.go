@@ -3,6 +3,7 @@ package scan_test
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -113,8 +114,8 @@ type totalsHost struct {
 	stop func()
 }
 
-func (f *fixture) runTotals(path string) *totalsHost {
-	h := &totalsHost{fixture: f, Totals: &Totals{Path: path}}
+func (f *fixture) runTotals(root, topic string) *totalsHost {
+	h := &totalsHost{fixture: f, Totals: &Totals{Topic: topic, Root: root}}
 	ctx, cancel := context.WithCancel(f.Ctx)
 	done := make(chan struct{})
 	go func() {
@@ -142,14 +143,13 @@ func (h *totalsHost) answers(status int, body string) {
 
 func TestTheManualsViewLastsAYear(t *testing.T) {
 	longtest.SkipSlow(t)
-	dir := t.TempDir()
-	path := filepath.Join(dir, "totals")
+	root := t.TempDir()
 
 	run(t, 1, stele.TopicConfig{}, func(t *testing.T, f *fixture) {
 		sell := func(n string) { f.Write("sales", 0, stele.Record{Key: []byte("tea"), Value: []byte(n)}) }
 		f.Create("sales", stele.TopicConfig{})
 		sell("1")
-		h := f.runTotals(path)
+		h := f.runTotals(root, "sales")
 		h.answers(200, "1")
 
 		var file bytes.Buffer
@@ -160,15 +160,15 @@ func TestTheManualsViewLastsAYear(t *testing.T) {
 		h.answers(200, "3")
 		f.trim("sales", 0, 2)
 		h.stop()
-		h = f.runTotals(path)
+		h = f.runTotals(root, "sales")
 		h.answers(200, "3")
 
-		copied := filepath.Join(dir, "copied")
-		newcomer := f.runTotals(copied)
+		newcomer := f.runTotals(t.TempDir(), "sales")
 		newcomer.answers(503, "")
-		saved, err := os.ReadFile(path)
+		saved, err := os.ReadFile(h.path())
 		require.NoError(t, err)
-		require.NoError(t, os.WriteFile(copied, saved, 0o600))
+		require.NoError(t, os.MkdirAll(filepath.Dir(newcomer.path()), 0o700))
+		require.NoError(t, os.WriteFile(newcomer.path(), saved, 0o600))
 		newcomer.answers(200, "3")
 		newcomer.stop()
 
@@ -176,7 +176,7 @@ func TestTheManualsViewLastsAYear(t *testing.T) {
 		sell("many")
 		h.answers(503, "")
 		h.stop()
-		h = f.runTotals(path)
+		h = f.runTotals(root, "sales")
 		h.answers(503, "")
 
 		// The topic is deleted and restored. The view is built again, and the old one is kept.
@@ -185,7 +185,7 @@ func TestTheManualsViewLastsAYear(t *testing.T) {
 		f.OK(backup.Restore(f.Ctx, f.Current(), backup.RestoreConfig{Topics: []string{"sales"}}, &file))
 		h.answers(200, "1")
 
-		old, err := filepath.Glob(path + ".*")
+		old, err := filepath.Glob(h.path() + ".*")
 		require.NoError(t, err)
 		require.Len(t, old, 1)
 		kept, err := os.ReadFile(old[0])
@@ -205,4 +205,112 @@ func TestTheManualsViewLastsAYear(t *testing.T) {
 		sell("4")
 		h.answers(200, "5")
 	})
+}
+
+func TestTheManualsViewsOfADeletedTenantAreRemoved(t *testing.T) {
+	root := filepath.Join(t.TempDir(), "views")
+	require.NoError(t, RemoveViews(root, nil), "the first start")
+
+	files := func() []string {
+		names, err := filepath.Glob(filepath.Join(root, "*", "*"))
+		require.NoError(t, err)
+		return names
+	}
+
+	run(t, 1, stele.TopicConfig{}, func(t *testing.T, f *fixture) {
+		create := func(topic, sold string) {
+			f.Create(topic, stele.TopicConfig{})
+			f.Write(topic, 0, stele.Record{Key: []byte("tea"), Value: []byte(sold)})
+		}
+		create("sales", "1")
+		create("sales.eu", "2")
+		leaving := f.runTotals(root, "sales")
+		staying := f.runTotals(root, "sales.eu")
+		leaving.answers(200, "1")
+
+		// A missing topic alone removes nothing, and a new one leaves an old view behind.
+		require.NoError(t, f.Current().DeleteTopic(f.Ctx, "sales"))
+		leaving.answers(503, "")
+		create("sales", "3")
+		leaving.answers(200, "3")
+		require.Len(t, files(), 3)
+
+		leaving.stop()
+		require.NoError(t, RemoveViews(root, []string{"sales.eu"}))
+		staying.answers(200, "2")
+		require.Equal(t, []string{staying.path()}, files())
+	})
+}
+
+// runPrices runs the manual's first program. It returns a function that requests an item's price.
+func (f *fixture) runPrices() func(item string) string {
+	mux := http.NewServeMux()
+	ctx, cancel := context.WithCancel(f.Ctx)
+	ended := make(chan error, 1)
+	go func() { ended <- servePrices(ctx, f.Current(), mux) }()
+	f.Cleanup(func() { cancel(); <-ended })
+	virtual.Sleep(time.Second)
+
+	return func(item string) string {
+		w := httptest.NewRecorder()
+		mux.ServeHTTP(w, httptest.NewRequest("GET", "/prices/"+item, nil))
+		require.Equal(f, http.StatusOK, w.Code, w.Body)
+		return strings.TrimSpace(w.Body.String())
+	}
+}
+
+func TestTheManualsPricesSurviveAddedPartitions(t *testing.T) {
+	longtest.SkipSlow(t)
+	run(t, 1, stele.TopicConfig{}, func(t *testing.T, f *fixture) {
+		f.Create("prices", stele.TopicConfig{Partitions: 2})
+		producer, err := f.Current().NewProducer(stele.ProducerConfig{})
+		require.NoError(t, err)
+		defer producer.Close(f.Ctx)
+		live := f.runPrices()
+
+		// Some items return to an earlier partition.
+		for round, partitions := range []uint32{2, 3, 4, 7} {
+			_, err := f.Current().AddPartitions(f.Ctx, "prices", partitions)
+			require.NoError(t, err)
+			virtual.Sleep(time.Second)
+
+			// Both records of an item have one append time, and the writer's clock runs backwards.
+			var records []stele.Record
+			for i, value := range []string{"replaced", fmt.Sprint(round)} {
+				for item := range 100 {
+					records = append(records, stele.Record{
+						Key:       fmt.Append(nil, item),
+						Value:     []byte(value),
+						Timestamp: time.Now().Add(-time.Duration(2*round+i) * time.Hour),
+					})
+				}
+			}
+			_, err = producer.Produce(f.Ctx, "prices", records...)
+			require.NoError(t, err)
+
+			rebuilt := f.runPrices()
+			for item := range 100 {
+				require.Equal(t, fmt.Sprint(round), live(fmt.Sprint(item)), "item %d of the live view", item)
+				require.Equal(t, fmt.Sprint(round), rebuilt(fmt.Sprint(item)), "item %d of the rebuilt view", item)
+			}
+		}
+	})
+}
+
+func TestTheManualsPricesWithRetentionNeedCompaction(t *testing.T) {
+	longtest.SkipSlow(t)
+	for _, compact := range []bool{false, true} {
+		run(t, 1, stele.TopicConfig{}, func(t *testing.T, f *fixture) {
+			f.Create("prices", stele.TopicConfig{Compact: compact, Retention: stele.Retention{Age: time.Minute}})
+			f.Write("prices", 0, stele.Record{Key: []byte("tea"), Value: []byte("1")})
+			virtual.Sleep(3 * time.Minute)
+			f.Write("prices", 0, stele.Record{Key: []byte("tea"), Value: []byte("2")})
+
+			if compact {
+				require.Equal(t, "2", f.runPrices()("tea"))
+			} else {
+				require.ErrorIs(t, servePrices(f.Ctx, f.Current(), http.NewServeMux()), stele.ErrIncomplete)
+			}
+		})
+	}
 }

@@ -9,6 +9,8 @@ import (
 	"log"
 	"net/http"
 	"os"
+	"path/filepath"
+	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -17,9 +19,10 @@ import (
 	"github.com/stelelog/stele"
 )
 
-// Totals is a view of the topic "sales": the number of items sold, by key.
+// Totals is a view of a topic of sales: the number of items sold, by key.
 type Totals struct {
-	Path string // of the file in which the view is saved
+	Topic string
+	Root  string // has a directory for the saved views of each topic, and nothing else
 
 	current atomic.Pointer[totalsView] // nil unless a reader is open
 }
@@ -69,7 +72,7 @@ func (t *Totals) follow(ctx context.Context, node *stele.Node, rebuild bool) (er
 	}
 
 	view.reader, err = node.NewTopicReader(ctx, stele.TopicReaderConfig{
-		Topics:          []string{"sales"},
+		Topics:          []string{t.Topic},
 		Cursor:          view.state.Cursor,
 		RequireComplete: true,
 	})
@@ -78,10 +81,10 @@ func (t *Totals) follow(ctx context.Context, node *stele.Node, rebuild bool) (er
 	}
 	defer view.reader.Close()
 
-	// Never delete the old view. It may be the only trace of records that the topic has lost.
+	// Keep the old view. It may be the only trace of records that the topic has lost.
 	if rebuild {
-		old := fmt.Sprintf("%s.%d", t.Path, time.Now().Unix())
-		if err := os.Rename(t.Path, old); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		old := fmt.Sprintf("%s.%d", t.path(), time.Now().Unix())
+		if err := os.Rename(t.path(), old); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 	}
@@ -144,8 +147,10 @@ func (t *Totals) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	fmt.Fprintln(w, sold)
 }
 
+func (t *Totals) path() string { return filepath.Join(t.Root, t.Topic, "totals") }
+
 func (t *Totals) load(state *totalsState) error {
-	data, err := os.ReadFile(t.Path)
+	data, err := os.ReadFile(t.path())
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	} else if err != nil {
@@ -162,12 +167,33 @@ func (t *Totals) save(view *totalsView) error {
 	}
 	view.state.Cursor = cursor
 
-	file, err := os.Create(t.Path + ".new")
+	if err := os.MkdirAll(filepath.Dir(t.path()), 0o700); err != nil {
+		return err
+	}
+	file, err := os.Create(t.path() + ".new")
 	if err != nil {
 		return err
 	}
 	if err := errors.Join(json.NewEncoder(file).Encode(&view.state), file.Sync(), file.Close()); err != nil {
 		return err
 	}
-	return os.Rename(file.Name(), t.Path)
+	return os.Rename(file.Name(), t.path())
+}
+
+// RemoveViews deletes all saved views in root, old ones included, except for those of the given topics.
+func RemoveViews(root string, keep []string) error {
+	dirs, err := os.ReadDir(root)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+
+	for _, dir := range dirs {
+		if slices.Contains(keep, dir.Name()) {
+			continue
+		}
+		if err := os.RemoveAll(filepath.Join(root, dir.Name())); err != nil {
+			return err
+		}
+	}
+	return nil
 }
