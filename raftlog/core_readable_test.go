@@ -105,3 +105,24 @@ func TestElectionWithoutCommitDoesNotMakeReadable(t *testing.T) {
 	require.True(t, r.core.Status().Readable)
 	require.GreaterOrEqual(t, r.core.Status().Applied, shown)
 }
+
+// A sole voter commits in its new term at once, long before it has applied its log again.
+//
+// Property: R34
+func TestLeaderIsNotReadableWhileItReplays(t *testing.T) {
+	st, log := recovered(6, 9, hardAt(2, 6), 1)
+	b := emptyCoreCluster(t, 1)
+	r := b.open(st, log, CoreOptions{})
+
+	replaying := false
+	b.watch = func(r *testReplica) {
+		if s := r.core.Status(); s.Role == RoleLeaderActive && s.Applied < 9 {
+			replaying = true
+			require.False(t, s.Readable, "with entry %d applied", s.Applied)
+		}
+	}
+	b.elect(1)
+
+	require.True(t, replaying)
+	require.True(t, r.core.Status().Readable)
+}

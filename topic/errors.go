@@ -47,8 +47,8 @@ var (
 	// ErrPartitionClosed is returned by a local replica that has been closed.
 	ErrPartitionClosed = record.ErrPartitionClosed
 	// ErrNotReadable is returned by a replica that does not know its high watermark yet: a
-	// leader that has not committed in its term, or a restarted follower that has not heard
-	// from a current leader.
+	// leader that has not committed in its term, or a restarted replica that has not heard
+	// from a current leader or is still replaying its log.
 	ErrNotReadable = record.ErrNotReadable
 	// ErrNoReplica reports that this node has no open replica of the partition. Retry on
 	// another node.

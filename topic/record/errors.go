@@ -34,8 +34,8 @@ var (
 	// ErrPartitionClosed is returned by a local replica that has been closed.
 	ErrPartitionClosed = raftlog.Retry(errors.New("topic: the partition's replica is closed"))
 	// ErrNotReadable is returned by a replica that does not know its high watermark yet: a
-	// leader that has not committed in its term, or a restarted follower that has not heard
-	// from a current leader.
+	// leader that has not committed in its term, or a restarted replica that has not heard
+	// from a current leader or is still replaying its log.
 	ErrNotReadable = raftlog.Retry(errors.New("topic: the replica has no high watermark yet"))
 )
 

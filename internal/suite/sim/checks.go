@@ -36,6 +36,18 @@ func (r *replica) opened(st storage.ReplicaState) {
 	}
 }
 
+// exposes checks the applied index that readers would see now, if the replica is readable.
+func (r *replica) exposes(applied storage.Index) {
+	if !r.status.Readable {
+		return
+	}
+
+	if applied < r.exposed {
+		r.w.violate("R34", "%s: %v shows entry %d to readers, after it has shown %d", r.name, r.status.Role, applied, r.exposed)
+	}
+	r.exposed = applied
+}
+
 // checkState compares what a rotation of the journal would carry over with
 // what is durable.
 func (r *replica) checkState() {

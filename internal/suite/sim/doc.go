@@ -29,7 +29,7 @@
 //
 // The checker (checks.go and history.go) keeps the history of every group
 // and states each property where it is checked, by its id: R1 to R14, R16 to
-// R22, R24 to R26, R29, R30. All checks are incremental; logs are compared by
+// R22, R24 to R26, R29, R30, R34. All checks are incremental; logs are compared by
 // chained hashes, so a step costs the same however long the logs are.
 //
 // A run is a pure function of its seed and Options: the same seed gives the

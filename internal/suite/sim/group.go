@@ -305,6 +305,7 @@ func (r *replica) changed(before raftlog.Status) {
 		r.handedOver = false
 	}
 
+	r.exposes(now.Applied)
 	r.members.checkStatus(r)
 	if !now.Role.IsLeader() {
 		r.placed = 0

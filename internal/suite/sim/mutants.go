@@ -165,6 +165,7 @@ func (w *world) comeBack(r *replica) {
 	r.startSynced = 0
 	r.start = 0
 	r.applied = 0
+	r.exposed = 0
 	r.hard = hardState{}
 	r.entryHard = hardState{}
 	r.promised = hardState{}

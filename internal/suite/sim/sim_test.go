@@ -47,7 +47,7 @@ func span() (n, virtual int) {
 	return *seeds, *seconds
 }
 
-// Property: R3, R4, R8, R9, R11, R13, R22, R25, R26, R29
+// Property: R3, R4, R8, R9, R11, R13, R22, R25, R26, R29, R34
 func TestSeeds(t *testing.T) {
 	n, virtual := span()
 	var sum Result
