@@ -26,10 +26,40 @@ func TestACursorHasTheStartOfEveryPartition(t *testing.T) {
 		require.Len(t, f.read(f.open(cfg), -1), 3, "what was removed before the reader began is no gap")
 
 		f.trim("orders", 1, 2)
-		require.ErrorAs(t, lastError(f.Ctx, f.open(cfg)), new(*stele.OutOfRangeError))
+		require.Len(t, f.read(f.open(cfg), -1), 2, "nor is an older record of a partition that had lost some")
+
+		f.write("orders", 1, 1)
+		f.trim("orders", 1, 3)
+		require.ErrorAs(t, lastError(f.Ctx, f.open(cfg)), new(*stele.OutOfRangeError), "a newer record")
 
 		cfg.SkipRemoved = true
 		require.Len(t, f.read(f.open(cfg), -1), 2)
+	})
+}
+
+func TestACursorIsPromisedAllOfACompletePartition(t *testing.T) {
+	run(t, 1, stele.TopicConfig{}, func(t *testing.T, f *fixture) {
+		f.write("orders", 2, 0)
+		r := f.open(stele.TopicReaderConfig{Topics: orders})
+		r.Close()
+
+		f.trim("orders", 0, 1)
+		r = f.open(stele.TopicReaderConfig{Topics: orders, Cursor: r.Cursor()})
+		require.ErrorAs(t, firstError(f.Ctx, r), new(*stele.OutOfRangeError))
+	})
+}
+
+func TestACursorThatHasPassedARecordAllowsNoGap(t *testing.T) {
+	run(t, 1, stele.TopicConfig{}, func(t *testing.T, f *fixture) {
+		f.write("orders", 4, 0)
+		f.trim("orders", 0, 1)
+		r := f.open(stele.TopicReaderConfig{Topics: orders})
+		f.read(r, 1)
+		r.Close()
+
+		f.trim("orders", 0, 3)
+		r = f.open(stele.TopicReaderConfig{Topics: orders, Cursor: r.Cursor()})
+		require.ErrorAs(t, firstError(f.Ctx, r), new(*stele.OutOfRangeError))
 	})
 }
 
@@ -72,6 +102,7 @@ func TestRetentionMayOvertakeTheFirstRead(t *testing.T) {
 		}
 
 		values := f.write("orders", 4, 0)
+		f.trim("orders", 0, 1)
 		r := open()
 		f.trim("orders", 0, 2)
 		require.Equal(t, values[2:], f.read(r, 2))

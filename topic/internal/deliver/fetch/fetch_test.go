@@ -80,6 +80,11 @@ func (l log) Await(ctx context.Context, offset storage.Offset) (storage.NodeID, 
 	return node, err
 }
 
+func (l log) Bounds(ctx context.Context) (start, end storage.Offset, err error) {
+	start, end, err = l.Log.Bounds(ctx)
+	return max(start, l.source.start), end, err
+}
+
 func (l log) Read(ctx context.Context, _ storage.NodeID, from ext.Position, maxBytes int) (tap.Read, error) {
 	if l.hung {
 		<-ctx.Done()
