@@ -8,10 +8,17 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/invariant"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/auth"
 	"github.com/stelelog/stele/topic/kv"
 )
+
+// justBooted is the clock of a machine on which a single node must wait before it counts its downtime.
+type justBooted struct{ clock.Clock }
+
+func (justBooted) Uptime() time.Duration { return 0 }
 
 func TestAUserWhoMayOnlyWriteRevivesNoKey(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
@@ -20,6 +27,7 @@ func TestAUserWhoMayOnlyWriteRevivesNoKey(t *testing.T) {
 		revision := must(store.Commit(c.Ctx, kv.Put("k", nil).WithTTL(time.Minute)))
 		c.nodes[0].Abort()
 		time.Sleep(10 * time.Minute)
+		c.Ctx = invariant.With(c.Ctx, &invariant.Watch{Clock: justBooted{clock.System()}})
 		c.open(0)
 
 		store = must(kv.Open(c.Ctx, c.connect(c.config("worker")), "s", kv.Config{}))
