@@ -288,3 +288,17 @@ func TestRetentionPassesWhileTheNodesAreStopped(t *testing.T) {
 		}, 10*time.Second, time.Second)
 	})
 }
+
+// A TestMain has no *testing.T, so it passes a stand-in that has only Helper, Fatalf and Cleanup.
+func TestCleanupAfterAWarningWorksWithAStandIn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		standIn := new(exampleT)
+		c := topictest.Start(standIn, 1)
+		s := startService(t, c.Node(0), func(*service.Service) {})
+		s.Go("noisy", func(context.Context) error { return context.Canceled })
+		synctest.Wait()
+
+		require.NotPanics(t, standIn.finish)
+		require.Equal(t, stele.Closed, c.Node(0).Readiness().Code)
+	})
+}

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"testing"
 
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
@@ -51,6 +52,15 @@ func (l *recentLog) String() string {
 		text.WriteString(e.text)
 	}
 	return text.String()
+}
+
+// printIfFailed prints the log if the test has failed. A TestMain has no *testing.T, and may pass a
+// stand-in whose Failed or Logf panics. Nothing is printed then.
+func (l *recentLog) printIfFailed(t testing.TB) {
+	defer func() { _ = recover() }()
+	if text := l.String(); text != "" && t.Failed() {
+		t.Logf("topictest: the last warnings and errors of the nodes:\n%s", text)
+	}
 }
 
 // A logCore writes to a recentLog.
