@@ -3,6 +3,7 @@ package service
 import (
 	"context"
 	"flag"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
@@ -14,6 +15,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/transport"
 )
 
 func TestServiceServesOnAfterTheSignal(t *testing.T) {
@@ -81,4 +86,88 @@ func TestProgramKeepsAFlagThatTheServiceHasGained(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, "mine", *own)
 	require.Equal(t, 5*time.Second, o.node.StopDelay)
+}
+
+// runWithPeers runs a service as one of three nodes, with the shortest drain. It returns the other
+// two nodes, and a function that stops the service and returns the result of Run.
+func runWithPeers(t *testing.T, setup Setup) (peers []*stele.Node, stop func() error) {
+	network := transport.NewNetwork(1, nil)
+	var members []stele.Peer
+	for i := range 3 {
+		members = append(members, stele.Peer{Name: fmt.Sprint("n", i), Addr: fmt.Sprintf("n%d:1", i)})
+	}
+	config := func(i int) stele.Config {
+		return stele.Config{
+			Name:           members[i].Name,
+			InitialMembers: members,
+			Transport:      network.Transport(members[i].Addr),
+			Dir:            "data",
+			FS:             simfs.New(uint64(i)),
+			JournalBytes:   1 << 20,
+			SegmentBytes:   1 << 20,
+			DiskReserve:    -1,
+		}
+	}
+
+	for i := 1; i < len(members); i++ {
+		peer, err := stele.Open(t.Context(), config(i))
+		require.NoError(t, err)
+		t.Cleanup(peer.Abort)
+		peers = append(peers, peer)
+	}
+
+	f := flag.NewFlagSet("", flag.ContinueOnError)
+	f.SetOutput(io.Discard)
+	ctx, cancel := context.WithCancel(t.Context())
+	exit := make(chan error, 1)
+	args := []string{"-name", "n0", "-peers", "n0=n0:1,n1=n1:1,n2=n2:1", "-http", "127.0.0.1:0", "-serve", "", "-drain", "1ms"}
+	go func() { exit <- Run(ctx, f, args, config(0), setup) }()
+
+	return peers, func() error {
+		cancel()
+		return <-exit
+	}
+}
+
+// Without a majority, a consumer needs six seconds to give up its commit and its group. With a
+// short drain, that is longer than setup may take to return.
+func TestStopAfterThePeersHaveDiedDoesNotBlameSetup(t *testing.T) {
+	longtest.Skip(t)
+	t.Parallel()
+
+	started := make(chan struct{})
+	handled := make(chan struct{}, 1)
+	peers, stop := runWithPeers(t, func(ctx context.Context, s *Service) error {
+		if _, err := s.Node.EnsureTopic(ctx, "orders", stele.TopicConfig{Partitions: 1}); err != nil {
+			return err
+		}
+		s.Consume(stele.ConsumerConfig{Group: "g", Topics: []string{"orders"}}, func(context.Context, stele.ConsumerRecord) error {
+			handled <- struct{}{}
+			return nil
+		})
+		close(started)
+		return nil
+	})
+	<-started
+	feature.On(t, peers[0]).Write("orders", 0, stele.Record{})
+	<-handled
+
+	for _, peer := range peers {
+		peer.Abort()
+	}
+	require.NoError(t, stop())
+}
+
+func TestStopGivesUpOnASetupThatIgnoresItsContext(t *testing.T) {
+	longtest.Skip(t)
+	t.Parallel()
+
+	started := make(chan struct{})
+	_, stop := runWithPeers(t, func(context.Context, *Service) error {
+		close(started)
+		<-t.Context().Done()
+		return nil
+	})
+	<-started
+	require.ErrorContains(t, stop(), "setup ignores the end of its context")
 }
