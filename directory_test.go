@@ -16,7 +16,10 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-const lostDirectory = "was deleted, moved or replaced"
+const (
+	lostDirectory = "was deleted, moved or replaced"
+	intactData    = "the data is intact"
+)
 
 func openOnDisk(t *testing.T, cfg stele.Config) *stele.Node {
 	cfg.DiskReserve = 1 << 20
@@ -114,6 +117,7 @@ func TestClusterOutlivesTheDirectoryOfItsIdleLeader(t *testing.T) {
 
 		require.Equal(t, stele.Failed, leader.Readiness().Code)
 		require.Contains(t, leader.Readiness().Reason, lostDirectory)
+		require.NotContains(t, leader.Readiness().Reason, intactData)
 
 		// A host that went on would lead until its next write, which can take five seconds.
 		require.Eventually(t, func() bool {
@@ -138,4 +142,31 @@ func TestNodeWithARelativeDirectorySurvivesChdir(t *testing.T) {
 		require.NoError(t, node.Shutdown(t.Context()))
 		require.NoDirExists(t, "data")
 	})
+}
+
+func TestLosingOnlyThePathOrTheLockLeavesTheDataIntact(t *testing.T) {
+	platform.NeedUnix(t, "symbolic links and the removal of open files")
+	for name, removed := range map[string]string{"the lock": "link/data/LOCK", "a symbolic link": "link"} {
+		t.Run(name, func(t *testing.T) {
+			volume := t.TempDir()
+			root := t.TempDir()
+			link := filepath.Join(root, "link")
+			require.NoError(t, os.Symlink(volume, link))
+
+			virtual.Test(t, func(t *testing.T) {
+				cfg := stele.Config{Dir: filepath.Join(link, "data")}
+				node := openOnDisk(t, cfg)
+				requireOrderAt(t, node, 0)
+
+				require.NoError(t, os.Remove(filepath.Join(root, removed)))
+				time.Sleep(2 * time.Second)
+				require.Equal(t, stele.Failed, node.Readiness().Code)
+				require.ErrorContains(t, node.Shutdown(t.Context()), intactData)
+
+				require.NoError(t, os.RemoveAll(link))
+				require.NoError(t, os.Symlink(volume, link))
+				requireOrderAt(t, openOnDisk(t, cfg), 1)
+			})
+		})
+	}
 }

@@ -188,6 +188,12 @@ func (c *dirCheck) lacksMark() bool {
 
 // lose records the first proof. The error must not match fs.ErrNotExist, which callers take for a harmless absence.
 func (c *dirCheck) lose(path, proof string) {
+	// The advice is conditional, because a removal that is in progress may not have reached the journal yet.
+	if journal := c.journal.Load(); journal != nil && !journal.isUnlinked() {
+		proof += "; if the journal is untouched, as when only LOCK or a symbolic link was removed, " +
+			"the data is intact: restore the path and restart the node"
+	}
+
 	err := fmt.Errorf("storage: the data directory %s was deleted, moved or replaced while in use: %s %s",
 		filepath.Dir(c.lockPath), path, proof)
 	c.lost.CompareAndSwap(nil, &err)
