@@ -130,6 +130,7 @@ func libraryOnly(ctx context.Context, name string) error {
 // Size returns a *record.TooLargeError if a record is too large for t or for the transport.
 func (r Rules) Size(t *metastore.Topic, records []record.Record) error {
 	topicMax := int(t.Config.MaxRecordBytes)
+	// If the transport cannot carry an entry, raft resends it for ever, and the partition stops.
 	plainMax := r.Limit.Records(topicMax)
 	for i := range records {
 		switch n := records[i].Size(); {

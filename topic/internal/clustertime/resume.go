@@ -55,6 +55,7 @@ func (l line) resume(v vote) line {
 	case gap > 0:
 		downtime := l.downtime(now)
 		if behind > Tolerance {
+			// The checkpoint may have followed a slow clock that is now outvoted. That difference is not downtime.
 			downtime = max(downtime-behind, 0)
 		}
 		if downtime > 0 {
@@ -101,7 +102,7 @@ func (l *line) downtime(now instant) time.Duration {
 	case l.hold == 0 && !crosses(l.floor):
 		return gap
 	case l.setback == 0:
-		return 0
+		return 0 // nothing has measured how far the clocks were behind, so no downtime can be measured either
 	case l.hold == 0 && gap < min(setback-MaxOffset, maxCorrection):
 		return gap // too short for the clocks to have undone the setback
 	case setback > maxCorrection:

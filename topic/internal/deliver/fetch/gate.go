@@ -46,7 +46,7 @@ func (f *Fetcher) admitLocked(g *gate) {
 	busy := len(f.mu.line) + int(f.reading.Load())
 	window := min(budget/(len(f.mu.gates)+1), maxRead) // for all reads from one node
 	size := min(max(budget/(2*busy+1), fairRead), window)
-	charge := max(size, g.lastResponse)
+	charge := max(size, g.lastResponse) // a read returns at least one batch, so it may exceed size
 
 	for len(g.waiting) > 0 {
 		// One read always passes, so neither a large batch nor another Fetcher can stop this one.
@@ -91,6 +91,8 @@ func (f *Fetcher) newTicket(node storage.NodeID) *ticket {
 
 	g := f.mu.gates[node]
 	if g == nil {
+		// The width begins at 1, so that a thin link is not flooded. It grows only for a remote node,
+		// whose reads can share a round trip.
 		g = &gate{remote: node != f.source.Env().Node, width: 1}
 		f.mu.gates[node] = g
 	}

@@ -94,7 +94,7 @@ func Locate(ctx context.Context, source tap.Source, t *metastore.Topic, index ui
 	case p.Guard == 0:
 		p.Guard = ext.NoKeys
 	case !t.HasGaps() || p.Guard == ext.GuardFrom(p.Offset): // no tombstone after p has been removed
-		p.Guard = ext.GuardFrom(0)
+		p.Guard = ext.GuardFrom(0) // the reader may have its keys from elsewhere, so it needs every later tombstone
 	default:
 		// An operator may move a group without the right to read. The guard then covers only later tombstones.
 		if guard, err := guardAt(ctx, log, p.Mark); err == nil {
