@@ -1,0 +1,173 @@
+package main
+
+// This file keeps many small streams in one key-value store. It knows nothing of chats, so you can copy it.
+//
+//	streams/NAME/000000000001   a message, after the revision of the message before it
+//	streams/NAME/000000000002
+//	streams/NAME/~              the head: the number of the last message
+//
+// The head never expires, so a stream keeps its place after its messages have. It sorts last, so that a
+// deletion in several steps removes it last.
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"net/url"
+	"path"
+	"strconv"
+	"time"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/topic/kv"
+)
+
+const (
+	streamsPrefix = "streams/"
+	headName      = "~"
+)
+
+// ErrGone means that a stream cannot continue after an ID. The follower must start again from Last.
+var ErrGone = errors.New("the next messages have expired, or the stream was deleted or restored")
+
+// An ID names a message. The zero ID is the position before a stream's first message.
+type ID struct {
+	Number   uint64      // from 1, without gaps
+	Revision kv.Revision // tells messages apart if a deletion or a restore has reused their number
+}
+
+// A Message is an entry of a stream. It continues a follower's stream only if Previous is the follower's last ID.
+type Message struct {
+	ID       ID
+	Previous ID
+	Value    []byte
+}
+
+// Streams are the streams of one store. Their names may be any text. They are safe for concurrent use.
+type Streams struct {
+	store *kv.Store
+	keep  time.Duration
+	locks [1024]chan struct{} // by the hash of a stream's name
+}
+
+// NewStreams returns streams whose new messages expire after keep, or never if it is zero.
+func NewStreams(store *kv.Store, keep time.Duration) *Streams {
+	s := &Streams{store: store, keep: keep}
+	for i := range s.locks {
+		s.locks[i] = make(chan struct{}, 1)
+	}
+	return s
+}
+
+// Last returns the ID of a stream's last message, even if that has expired.
+func (s *Streams) Last(ctx context.Context, stream string) (ID, error) {
+	head, err := s.store.Get(ctx, prefixOf(stream)+headName)
+	if errors.Is(err, kv.ErrNotFound) {
+		return ID{}, nil
+	} else if err != nil {
+		return ID{}, err
+	}
+
+	number, err := strconv.ParseUint(string(head.Value), 10, 64)
+	return ID{Number: number, Revision: head.Revision}, err
+}
+
+// Append durably adds a message, and commits the other operations in the same step. Its errors are those of
+// kv.Store.Commit. To make it safe to repeat, pass an operation that creates a key with the request's ID.
+func (s *Streams) Append(ctx context.Context, stream string, value []byte, also ...kv.Op) (ID, error) {
+	// The writers of one process take turns, or all but one of their commits would conflict.
+	lock := s.locks[crc32.ChecksumIEEE([]byte(stream))%uint32(len(s.locks))]
+	select {
+	case lock <- struct{}{}:
+		defer func() { <-lock }()
+	case <-ctx.Done():
+		return ID{}, errors.Join(stele.ErrRetry, ctx.Err())
+	}
+
+	for head := prefixOf(stream) + headName; ; {
+		last, err := s.Last(ctx, stream)
+		if err != nil {
+			return ID{}, err
+		}
+
+		number := last.Number + 1
+		ops := []kv.Op{
+			kv.Put(keyOf(stream, number), fmt.Appendf(nil, "%d %s", last.Revision, value)).WithTTL(s.keep),
+			kv.Put(head, fmt.Append(nil, number)).If(last.Revision),
+		}
+		revision, err := s.store.Commit(ctx, append(ops, also...)...)
+		if conflict, ok := errors.AsType[*kv.ConflictError](err); ok && conflict.Key == head {
+			continue // a writer on another node was faster
+		} else if err != nil {
+			return ID{}, err
+		}
+		return ID{Number: number, Revision: revision}, nil
+	}
+}
+
+// History returns what is left of the limit messages that end with upTo, oldest first. For the newest page,
+// pass the result of Last. For an older page, pass Previous of the first message. limit is 1 to 10,000.
+func (s *Streams) History(ctx context.Context, stream string, upTo ID, limit uint64) ([]Message, error) {
+	var messages []Message
+	end := keyOf(stream, upTo.Number)
+	for after := keyOf(stream, upTo.Number-min(upTo.Number, limit)); after != "" && after < end; {
+		page, err := s.store.List(ctx, prefixOf(stream), kv.ListConfig{After: after, Limit: int(limit)})
+		if err != nil {
+			return nil, err
+		}
+
+		for _, entry := range page.Entries {
+			// A higher revision is that of a stream which has taken the name since.
+			if entry.Key <= end && entry.Revision <= upTo.Revision {
+				messages = append(messages, messageOf(entry))
+			}
+		}
+		after = page.Next
+	}
+	return messages, nil
+}
+
+// After returns up to limit messages that follow an ID without a gap, or ErrGone. It returns none at the end.
+func (s *Streams) After(ctx context.Context, stream string, after ID, limit uint64) ([]Message, error) {
+	last, err := s.Last(ctx, stream)
+	if err != nil || last == after {
+		return nil, err
+	} else if last.Number <= after.Number {
+		return nil, ErrGone
+	}
+
+	count := min(limit, last.Number-after.Number)
+	messages, err := s.History(ctx, stream, ID{Number: after.Number + count, Revision: last.Revision}, count)
+	if err == nil && (uint64(len(messages)) < count || messages[0].Previous != after) {
+		return nil, ErrGone
+	}
+	return messages, err
+}
+
+// Delete removes a stream, whose name can then be used again. After an error, older messages may be gone.
+func (s *Streams) Delete(ctx context.Context, stream string) error {
+	_, err := s.store.DeletePrefix(ctx, prefixOf(stream))
+	return err
+}
+
+// prefixOf escapes the name, so that no stream's prefix begins another's.
+func prefixOf(stream string) string { return streamsPrefix + url.PathEscape(stream) + "/" }
+
+// keyOf pads the number, because keys sort as text.
+func keyOf(stream string, number uint64) string {
+	return fmt.Sprintf("%s%012d", prefixOf(stream), number)
+}
+
+// messageOf decodes an entry that Append has written.
+func messageOf(entry kv.Entry) Message {
+	before, value, _ := bytes.Cut(entry.Value, []byte(" "))
+	previous, _ := strconv.ParseUint(string(before), 10, 64)
+	number, _ := strconv.ParseUint(path.Base(entry.Key), 10, 64)
+	return Message{
+		ID:       ID{Number: number, Revision: entry.Revision},
+		Previous: ID{Number: number - 1, Revision: kv.Revision(previous)},
+		Value:    value,
+	}
+}
