@@ -15,6 +15,7 @@ import (
 // estimates, and not measurements.
 type scenario struct {
 	seed      uint64
+	aged      bool // the cluster has a past when the service starts
 	members   int
 	machines  []int // where the service runs: the number of a member, or members and above for a client
 	workloads []workload
@@ -55,6 +56,7 @@ func draw(seed uint64) scenario {
 
 	s := scenario{
 		seed:            seed,
+		aged:            seed%2 == 0,
 		members:         oneOf(random, 3, 3, 3, 4, 5, 5),
 		syncTime:        oneOf(random, 1*ms, 4*ms, 10*ms, 10*ms, 30*ms, 80*ms),
 		syncSpread:      oneOf(random, 0.1, 0.4, 0.7),
@@ -97,6 +99,10 @@ func draw(seed uint64) scenario {
 	}
 
 	s.events = drawEvents(random, s)
+
+	if s.aged {
+		s.workloads = append(s.workloads, drawNewcomers(seed)...)
+	}
 	return s
 }
 
@@ -185,6 +191,7 @@ func (s scenario) String() string {
 		drawn bool
 		name  string
 	}{
+		{s.aged, "aged"},
 		{s.slowJobs, "slow jobs"},
 		{s.ownTransport, "own transport"},
 		{s.archive, fmt.Sprint("archive with a stop timeout of ", s.stopTimeout)},

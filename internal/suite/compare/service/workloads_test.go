@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/aged"
 	"github.com/stelelog/stele/topic/kv"
 	"github.com/stelelog/stele/topic/lease"
 	"github.com/stelelog/stele/topic/queue"
@@ -69,6 +70,10 @@ func (c *cluster) createTopics() {
 		{Name: "receipts"},
 		{Name: "dead"},
 	} {
+		if c.aged && topic.Name == "orders" {
+			continue // it is part of the past
+		}
+
 		_, err := c.Node(0).CreateTopic(c.ctx, topic.Name, topic.Config)
 		require.NoError(c.t, err)
 	}
@@ -173,7 +178,9 @@ func reading(p *process) (handler, error) {
 			if err != nil {
 				return err
 			}
-			_ = p.ledger.deliver(delivery{"reader", p.machine, idOf(record.Value)}, func() error { return nil })
+			if id := idOf(record.Value); id != pastID {
+				_ = p.ledger.deliver(delivery{"reader", p.machine, id}, func() error { return nil })
+			}
 		}
 		return nil
 	})
@@ -203,6 +210,10 @@ func consuming(p *process) (handler, error) {
 	p.inBackground("group", func() error {
 		return consumer.Run(p.ctx, func(ctx context.Context, record stele.ConsumerRecord) error {
 			id := idOf(record.Value)
+			if id == pastID {
+				return nil
+			}
+
 			return p.ledger.deliver(delivery{"group", anyMachine, id}, func() error {
 				if id%every != 0 {
 					return nil
@@ -289,7 +300,7 @@ func (c *cluster) countDeadLetters() {
 }
 
 func putting(p *process) (handler, error) {
-	store, err := kv.Open(p.ctx, p.node, "keys", storeConfig)
+	store, err := kv.Open(p.ctx, p.node, aged.Store, storeConfig)
 	return func(ctx context.Context, id int) error {
 		_, err := store.Put(ctx, keyOf(id), valueOf(id, p.recordBytes))
 		return err
@@ -297,7 +308,7 @@ func putting(p *process) (handler, error) {
 }
 
 func getting(p *process) (handler, error) {
-	store, err := kv.Open(p.ctx, p.node, "keys", storeConfig)
+	store, err := kv.Open(p.ctx, p.node, aged.Store, storeConfig)
 	return func(ctx context.Context, id int) error {
 		if _, err := store.Get(ctx, keyOf(id)); !errors.Is(err, kv.ErrNotFound) {
 			return err
