@@ -53,14 +53,22 @@ func (s Store[T]) check() error {
 // Op returns the [kv.Put] that sets a key to v, for [Store.Modify] and [kv.Store.Commit]. Add a
 // condition or a TTL with its methods. The outcome of an error is Refused.
 func (s Store[T]) Op(key string, v T) (kv.Op, error) {
-	if err := s.check(); err != nil {
+	value, err := s.encode(v)
+	if err != nil {
 		return kv.Op{}, err
+	}
+	return kv.Put(key, value), nil
+}
+
+func (s Store[T]) encode(v T) ([]byte, error) {
+	if err := s.check(); err != nil {
+		return nil, err
 	}
 	value, err := s.Marshal(v)
 	if err != nil {
-		return kv.Op{}, encodeError[T](s.KV.Topic(), err)
+		return nil, encodeError[T](s.KV.Topic(), err)
 	}
-	return kv.Put(key, value), nil
+	return value, nil
 }
 
 // Decode decodes an entry, such as one from GetMany, List, Watch or Follow. The entry of an absent
@@ -117,21 +125,21 @@ func (s Store[T]) All(ctx context.Context, prefix string) iter.Seq2[Entry[T], er
 
 // Put sets a key's value, removes any TTL, and returns the key's new revision.
 func (s Store[T]) Put(ctx context.Context, key string, v T) (kv.Revision, error) {
-	op, err := s.Op(key, v)
+	value, err := s.encode(v)
 	if err != nil {
 		return 0, err
 	}
-	return s.KV.Commit(ctx, op)
+	return s.KV.Put(ctx, key, value)
 }
 
 // Update is like Put, but fails with a *[kv.ConflictError] unless the key has the given revision, or
 // is absent if that is 0.
 func (s Store[T]) Update(ctx context.Context, key string, v T, revision kv.Revision) (kv.Revision, error) {
-	op, err := s.Op(key, v)
+	value, err := s.encode(v)
 	if err != nil {
 		return 0, err
 	}
-	return s.KV.Commit(ctx, op.If(revision))
+	return s.KV.Update(ctx, key, value, revision)
 }
 
 // Modify reads a key and commits the Op that f returns for it, as [kv.Store.Modify] does: the result

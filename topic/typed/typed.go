@@ -16,6 +16,7 @@
 package typed
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 
@@ -75,6 +76,9 @@ func (t Topic[T]) records(values []T) (records []stele.Record, err error) {
 	records = make([]stele.Record, len(values))
 	for i := 0; i < len(values) && err == nil; i++ {
 		records[i], err = t.Record(values[i])
+		if i < len(values)-1 { // Marshal may reuse its buffer for the next value
+			records[i].Value = bytes.Clone(records[i].Value)
+		}
 	}
 	return records, err
 }
