@@ -20,7 +20,7 @@ const (
 // sticky chooses the partition for a topic's records without keys. Concurrent calls may
 // overwrite each other's times, which at worst changes the size of a batch.
 type sticky struct {
-	current     atomic.Uint32 // modulo the number of partitions
+	current     atomic.Uint32 // modulo the number of partitions that take turns
 	first, last atomic.Int64  // when stickyBytes was reached in this period of load, in Unix ns
 }
 
