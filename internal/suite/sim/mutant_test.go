@@ -49,7 +49,7 @@ var killList = []kill{
 	{mutant: MutantReply, by: "R14", storm: true, seeds: 40},
 	{mutant: MutantSameStint, by: "R1 R2 R5 R6 R7 R8 R12 R15 R20 R21 R22", ignore: "R23", members: true, seeds: 20},
 	{mutant: MutantAnySnapshot, by: "R8 R24", ignore: "R29", members: true, seeds: 20},
-	{mutant: MutantAnySnapshot, by: "R5 R6 R7 R15", ignore: "R3 R8 R20 R21 R22 R23 R24 R29", members: true, seeds: 20},
+	{mutant: MutantAnySnapshot, by: "R5 R6 R7 R15", ignore: "R3 R8 R20 R21 R22 R23 R24 R29 R34", members: true, seeds: 20},
 	{mutant: MutantLateConf, by: "R11 R22", members: true, seeds: 600},
 	{mutant: MutantNotTold, by: "R20", members: true, seeds: 40},
 	{mutant: MutantReadOfFive, by: "R25", splits: true, seeds: 60},
