@@ -139,6 +139,7 @@ var (
 		Code:  "move_stuck",
 		Title: "Topic {topic} has replica moves that are stuck",
 		Advice: "Start the nodes that hold the affected partitions. " +
+			"If they are running, check the disk of the node that receives the copy, and search its log for `log copy failed`. " +
 			"Once a partition is able to cancel its stuck move, the cluster plans the move again.",
 	}
 	CopyOvertaken = &Kind{

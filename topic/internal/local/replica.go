@@ -31,6 +31,7 @@ type Replica struct {
 	Damage   atomic.Pointer[Damage] // nil if no corruption is known
 	Repaired atomic.Int64           // bytes received to repair corruption
 	Copied   atomic.Int64           // bytes received by the latest copy of the whole log
+	Queued   atomic.Uint64          // how often such a copy has had to wait for a sender that is busy with others
 	Sums     Sums
 	Scrubbed atomic.Uint64          // the entry at which the scrub continues in its current round
 	Retains  atomic.Pointer[string] // why this leader's retention is held up, or nil

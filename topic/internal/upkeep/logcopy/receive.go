@@ -56,7 +56,7 @@ type Fill struct {
 func (svc *Service) NewFill(r *local.Replica) *Fill { return &Fill{svc: svc, r: r} }
 
 // Run copies the log. It tries the leader's node and then the other replicas, in rounds, as long as
-// it makes progress.
+// it makes progress or waits for a busy sender.
 func (f *Fill) Run(ctx context.Context, leader storage.NodeID) error {
 	f.previous = f.svc.histories.begin(f.r)
 	err := f.run(ctx, leader)
@@ -77,6 +77,7 @@ func (f *Fill) run(ctx context.Context, leader storage.NodeID) error {
 
 	for ctx.Err() == nil {
 		var last error
+		var busy bool
 		for _, node := range f.senders(leader) {
 			err := f.from(ctx, node)
 			if err == errResumed {
@@ -91,9 +92,15 @@ func (f *Fill) run(ctx context.Context, leader storage.NodeID) error {
 
 			f.Log().Debug("log copy was interrupted", zap.Stringer("from", node), zap.Error(err))
 			last = err
+			busy = busy || errors.Is(err, raftlog.ErrOverloaded)
 			if f.unstored && shortage.Is(err) {
 				break // another sender would not help
 			}
+		}
+
+		// Data that could not be stored is no progress, however often it arrives.
+		if f.unstored && f.staged == nil {
+			f.Got.Store(0)
 		}
 
 		now := time.Now()
@@ -101,8 +108,16 @@ func (f *Fill) run(ctx context.Context, leader storage.NodeID) error {
 			got = n
 			since = now
 		}
+
+		// A sender serves only a few copies at a time, and large ones take minutes. Waiting for them counts as
+		// progress, or this copy and its move would be given up, with all that they have received.
+		if busy && !f.unstored {
+			f.r.Queued.Add(1)
+			since = now
+		}
+
 		if now.Sub(since) >= FillFutile {
-			return raftlog.Retry(fmt.Errorf("topic: log copy received no data for %v: %w", FillFutile, cmp.Or(last, wire.ErrNoReplica)))
+			return raftlog.Retry(fmt.Errorf("topic: log copy made no progress for %v: %w", FillFutile, cmp.Or(last, wire.ErrNoReplica)))
 		}
 
 		if f.unstored {

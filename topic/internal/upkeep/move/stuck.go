@@ -49,7 +49,7 @@ type progress struct {
 	moveID
 	phase   Phase         // 0 unless the node leads the partition
 	missing storage.Index // entries that the new replica lacks, if phase is set
-	copied  uint64        // bytes of the log that the new replica has received
+	copied  uint64        // rises while the new replica receives its log, waits for a busy sender or loads its store
 }
 
 type moveID struct {
@@ -87,7 +87,8 @@ func (mv *Mover) Progress() []byte {
 		}
 		id := moveID{m.Group, m.Generation}
 		if r.ID == m.Target.Add.Replica {
-			all = append(all, progress{moveID: id, copied: uint64(r.Copied.Load()) + mv.storeLoaded(r)})
+			copied := uint64(r.Copied.Load()) + mv.storeLoaded(r) + r.Queued.Load()
+			all = append(all, progress{moveID: id, copied: copied})
 		}
 		if p, ok := mv.led.Load(r.Address); ok && p.(progress).moveID == id {
 			all = append(all, p.(progress))
