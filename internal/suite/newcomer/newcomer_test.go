@@ -46,6 +46,7 @@ type setting struct {
 	members  int
 	onClient bool
 	programs []program
+	holds    bool // the programs keep the records of all topics from expiring
 }
 
 func TestOnAMember(t *testing.T) { setting{members: 3, programs: readers}.tryStarts(t) }
@@ -65,7 +66,7 @@ func TestOnOneOfFiveMembers(t *testing.T) {
 
 func TestABackup(t *testing.T) {
 	longtest.Skip(t)
-	setting{members: 3, programs: backups}.tryStarts(t)
+	setting{members: 3, programs: backups, holds: true}.tryStarts(t)
 }
 
 func (s setting) tryStarts(t *testing.T) {
@@ -124,7 +125,11 @@ func (s setting) try(f *feature.Fixture, start start) {
 
 	assert.Empty(f, f.Read("billing-failed"))
 	assert.Empty(f, f.Read("emails-failed"))
-	past.RequireExpiring()
+
+	// After a crash, a backup's hold lasts for five minutes, and no record expires.
+	if !s.holds || !start.restart {
+		past.RequireExpiring()
+	}
 }
 
 // owed returns what a program must have handled: each record that its topic still has, and that was written before due.
