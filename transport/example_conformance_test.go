@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log"
+	"math/rand/v2"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -68,7 +69,7 @@ func Example_conformance() {
 		}
 	}
 	node := &metered{Transport: transport.NewNetwork(1, nil).Transport("a")}
-	check(node.Start(transport.Identity{Cluster: "hello", Name: "a"}, echoer{}))
+	check(node.Start(transport.Identity{Cluster: "hello", Name: "a", Node: 1, Process: rand.Uint64()}, echoer{}))
 	defer node.Close()
 
 	response, err := node.Call(context.Background(), node.Addr(), "echo", []byte("hello"))

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log"
+	mathrand "math/rand/v2"
 
 	"github.com/stelelog/stele/transport"
 )
@@ -31,24 +32,24 @@ func Example_secret() {
 			log.Panic(err)
 		}
 	}
-	node := func(name, secret string) *transport.TCP {
+	node := func(name string, id uint64, secret string) *transport.TCP {
 		t, err := transport.NewTCP(transport.TCPConfig{Listen: "127.0.0.1:0", Secret: []byte(secret)})
 		check(err)
-		check(t.Start(transport.Identity{Cluster: "hello", Name: name}, welcomer{}))
+		check(t.Start(transport.Identity{Cluster: "hello", Name: name, Node: id, Process: mathrand.Uint64()}, welcomer{}))
 		return t
 	}
 
 	secret := rand.Text() // generate it once, and give it to every node
-	server := node("a", secret)
+	server := node("a", 1, secret)
 	defer server.Close()
 
-	member := node("b", secret)
+	member := node("b", 2, secret)
 	defer member.Close()
 	response, err := member.Call(context.Background(), server.Addr(), "greet", nil)
 	check(err)
 	fmt.Printf("%s\n", response)
 
-	outsider := node("c", rand.Text())
+	outsider := node("c", 3, rand.Text())
 	defer outsider.Close()
 	_, err = outsider.Call(context.Background(), server.Addr(), "greet", nil)
 

@@ -2,9 +2,11 @@ package transport_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"log"
+	"math/rand/v2"
 
 	"github.com/stelelog/stele/transport"
 )
@@ -33,14 +35,16 @@ func Example() {
 			log.Panic(err)
 		}
 	}
-	node := func(name string, h transport.Handler) *transport.TCP {
+	node := func(name string, id uint64, h transport.Handler) *transport.TCP {
 		t, err := transport.NewTCP(transport.TCPConfig{Listen: "127.0.0.1:0"})
 		check(err)
-		check(t.Start(transport.Identity{Cluster: "hello", Name: name}, h))
+
+		// Node and Process let a peer tell two processes with one identity apart.
+		check(t.Start(transport.Identity{Cluster: "hello", Name: name, Node: id, Process: rand.Uint64()}, h))
 		return t
 	}
 	b := greeter{make(chan string, 1)}
-	alice, bob := node("alice", greeter{}), node("bob", b)
+	alice, bob := node("alice", 1, greeter{}), node("bob", 2, b)
 	defer alice.Close()
 	defer bob.Close()
 
@@ -50,7 +54,15 @@ func Example() {
 	answer, err := alice.Call(context.Background(), bob.Addr(), "hello", []byte("world"))
 	check(err)
 	fmt.Printf("%s\n", answer)
+
+	// A second process with the same identity, as from a copied data directory, is refused.
+	clone := node("alice", 1, greeter{})
+	defer clone.Close()
+	_, err = clone.Call(context.Background(), bob.Addr(), "hello", []byte("again"))
+	var refused *transport.HandshakeError
+	fmt.Println("clone refused:", errors.As(err, &refused) && refused.Reason == transport.RefusedClone)
 	// Output:
 	// control frame of alice: are you there?
 	// hello world, dear alice
+	// clone refused: true
 }

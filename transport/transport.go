@@ -49,7 +49,9 @@ type Identity struct {
 	Node uint64
 	// Epoch is the recovery epoch. The transport passes it on without checking it.
 	Epoch uint64
-	// Process is chosen randomly at each process start, so that peers can detect a restart.
+	// Process must be chosen randomly at each process start, so that peers can detect a restart.
+	// TCP refuses a second process with the same Node and Name while the first is connected. If
+	// Process or Node is 0, it serves both.
 	Process uint64
 }
 
