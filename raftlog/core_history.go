@@ -1,6 +1,8 @@
 package raftlog
 
 import (
+	"fmt"
+
 	pb "go.etcd.io/raft/v3/raftpb"
 
 	"github.com/stelelog/stele/storage"
@@ -69,6 +71,18 @@ func (c *Core) contradictsUnjournaled(m *pb.Message) bool {
 	i := c.durableCommit()
 	return c.unjournaled.contains(i) && m.GetType() == pb.MsgApp && Term(m.GetTerm()) >= c.hard.Term &&
 		!appendCompatible(m, c.tail.idOrPrev(i))
+}
+
+// checkUnjournaled returns an error if the sender of m, for which contradictsUnjournaled is true,
+// has committed another entry in place of the local one. A deposed leader cannot have done that, so
+// the local entry is not the one that the state machine applied.
+func (c *Core) checkUnjournaled(m *pb.Message) error {
+	local := c.tail.idOrPrev(c.durableCommit())
+	if Index(m.GetCommit()) < local.index {
+		return nil
+	}
+	return fmt.Errorf("raftlog: state machine has applied entry %d, but the log has another entry there than the leader committed; "+
+		"if the state is a received snapshot, the log was not reset to it: call Host.ResetGroup with a newer snapshot", local.index)
 }
 
 // checkHistory returns an error if m, from a leader, contradicts the local log.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"strings"
@@ -26,6 +27,9 @@ func (d *dictionary) Apply(entries []raftlog.Entry, results []raftlog.Result) er
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for i, e := range entries {
+		if e.Kind != storage.EntryNormal {
+			continue // a change of members, whose Data is not a command
+		}
 		if key, value, ok := strings.Cut(string(e.Data), "="); ok { // leaders begin with empty entries
 			d.values[key] = value
 			results[i].Value = len(d.values) // for the proposer
@@ -79,13 +83,14 @@ func (p *peer) open(dir string) (err error) {
 	if p.host, err = raftlog.Open(raftlog.Config{Node: p.id, Store: p.store, Sender: p, Tick: 20 * time.Millisecond}); err != nil {
 		return err
 	}
-	if err = p.net.Start(transport.Identity{Cluster: "hello", Name: p.id.String(), Node: uint64(p.id)}, p); err != nil {
+	identity := transport.Identity{Cluster: "hello", Name: p.id.String(), Node: uint64(p.id), Process: rand.Uint64()}
+	if err = p.net.Start(identity, p); err != nil {
 		return err
 	}
 	p.group, err = p.host.OpenGroup(raftlog.GroupOptions{
 		Group:   2, // group 1 is reserved for metadata
 		Replica: raftlog.ReplicaID(p.id),
-		Peers:   map[raftlog.ReplicaID]raftlog.NodeID{1: 1, 2: 2, 3: 3, 4: 4},
+		Peers:   map[raftlog.ReplicaID]raftlog.NodeID{1: 1, 2: 2, 3: 3, 4: 4}, // every replica needs all of them
 		// The initial state, which must be the same on all replicas.
 		Create:  &raftlog.Begin{Dir: "dictionary", Index: 1, Term: 1, Conf: raftlog.ConfState{Voters: []raftlog.ReplicaID{1, 2, 3}}},
 		Join:    true, // a replica that it does not list waits to be added, and then replays the log

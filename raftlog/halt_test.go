@@ -104,4 +104,8 @@ func TestHistoryWithUnjournaledCommit(t *testing.T) {
 	c = open()
 	step(c, 3, 1, 1, 1)
 	require.ErrorAs(t, c.Failed(), new(*storage.HistoryError), "entry 2 is journaled as committed")
+
+	c = open()
+	step(c, 3, 2, 2, 3)
+	require.ErrorContains(t, c.Failed(), "Host.ResetGroup", "a leader that committed another entry 3 is not deposed")
 }

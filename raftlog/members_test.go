@@ -249,3 +249,23 @@ func TestRemovalEndsConfirmedRead(t *testing.T) {
 		require.ErrorIs(t, err, raftlog.ErrRemoved)
 	})
 }
+
+// The entry of a change carries its ID, which can look like a command of the first Example.
+func TestExampleDoesNotApplyAChangeAsACommand(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		c := newCluster(t, 1, 1, 0)
+		defer c.stopAll()
+		c.startAll()
+
+		n := c.nodes[0]
+		dict := &dictionary{values: map[string]string{}}
+		options := c.options(n, 2, &ledger{})
+		options.Machine = dict
+		g, err := n.host.OpenGroup(options)
+		require.NoError(t, err)
+
+		change := raftlog.Change{ID: raftlog.ChangeID{'a', '=', 'b'}, Learners: []raftlog.ReplicaID{4}}
+		require.NoError(t, retry(func() error { return g.ChangeMembers(t.Context(), change) }))
+		require.Empty(t, dict.values)
+	})
+}
