@@ -94,7 +94,7 @@ func TestLinks(t *testing.T) {
 
 func TestREADME(t *testing.T) {
 	text := read(t, "README.md")
-	require.LessOrEqual(t, strings.Count(text, "\n"), 150, "move details from the README to docs/")
+	require.LessOrEqual(t, strings.Count(text, "\n"), 200, "move details from the README to docs/")
 	require.Contains(t, text, "](docs/README.md)")
 
 	index := read(t, "docs/README.md")

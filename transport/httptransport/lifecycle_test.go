@@ -15,8 +15,8 @@ import (
 	"github.com/stelelog/stele/transport/httptransport"
 )
 
-// The README quotes the middle of this test.
-func TestREADME(t *testing.T) {
+// A member joins, is promoted and replaces another, all on the ports of HTTP servers.
+func TestAMemberIsReplacedOverHTTP(t *testing.T) {
 	longtest.Skip(t)
 	ctx := patient(t)
 	check := func(err error) {
