@@ -15,6 +15,24 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
+func TestAConfigurationKeepsNoSliceOfItsCaller(t *testing.T) {
+	addrs := []string{"a:1"}
+	secret := []byte("0123456789abcdef")
+	peers := []Peer{{Name: "a"}}
+	member := Config{InitialMembers: peers, Join: addrs, Secret: secret}.withDefaults()
+	client, err := (&ClientConfig{Addrs: addrs, Secret: secret}).config()
+	require.NoError(t, err)
+
+	clear(addrs)
+	clear(secret)
+	clear(peers)
+	require.Equal(t, "a", member.InitialMembers[0].Name)
+	for _, cfg := range []Config{member, client} {
+		require.Equal(t, []string{"a:1"}, cfg.Join)
+		require.Equal(t, "0123456789abcdef", string(cfg.Secret))
+	}
+}
+
 func TestOnlyMembersDefaultToTheMachine(t *testing.T) {
 	join := []string{"localhost:7942"}
 	member := Config{Join: join}.withMachineDefaults(t.Context()).withDefaults()
