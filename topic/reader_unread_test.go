@@ -123,6 +123,45 @@ func TestAShortPageFetchesLittle(t *testing.T) {
 	})
 }
 
+func TestALaterCallDoesNotStopAtAnOldHighWatermark(t *testing.T) {
+	withBacklog(t, topic.CodecNone, 100, func(b backlog) {
+		p := rig.NewProducer(b.T, b.local, topic.ProducerConfig{})
+		end := storage.Offset(10_000)
+		for _, n := range []*rig.Node{b.local, b.remote} {
+			r := b.open(n)
+			b.take(r, int(end)-10)
+			_, err := p.Produce(b.Context(), "orders", rig.Record(fmt.Sprintf("%100d", end)))
+			require.NoError(b, err)
+			end++
+
+			for r.Offset() < r.HighWatermark() {
+				b.take(r, 1)
+			}
+			require.Equal(b, end, r.Offset())
+		}
+	})
+}
+
+func TestAReaderAtExpiringRecordsFetchesAheadOfRetention(t *testing.T) {
+	withBacklog(t, topic.CodecNone, 100, func(b backlog) {
+		trim := func(before storage.Offset) {
+			require.NoError(b, b.local.Topics.DeleteRecords(b.Context(), rig.At("orders", 0), before))
+		}
+		trim(100)
+
+		r := b.open(b.local)
+		for record, err := range r.Records(b.Context()) {
+			require.NoError(b, err)
+			if record.Offset == 100 {
+				trim(2000) // about 200 KB
+			}
+			if record.Offset == 9999 {
+				break
+			}
+		}
+	})
+}
+
 func TestRecordsContinuesAtTheReadersOffset(t *testing.T) {
 	withBacklog(t, topic.CodecS2, 100, func(b backlog) {
 		for _, n := range []*rig.Node{b.local, b.remote} {
