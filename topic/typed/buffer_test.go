@@ -24,5 +24,10 @@ func TestMarshalMayReuseItsBuffer(t *testing.T) {
 		require.NoError(f, err)
 		f.OK(numbers.Produce(f.Ctx, producer, 1, 2, 3))
 		require.Equal(f, "1 2 3", f.Text(numbers.Name))
+
+		first, err := numbers.Record(4)
+		require.NoError(f, err)
+		f.OK(numbers.Record(5))
+		require.Equal(f, "4", string(first.Value))
 	})
 }

@@ -47,6 +47,13 @@ func unmarshalJSON[T any](b []byte, v *T) error { return json.Unmarshal(b, v) }
 // Record returns the record for v, to add headers or for calls such as Node.Accept. The outcome of
 // an error is Refused.
 func (t Topic[T]) Record(v T) (r stele.Record, err error) {
+	r, err = t.borrowedRecord(v)
+	r.Value = bytes.Clone(r.Value) // Marshal may reuse its buffer for the next value
+	return r, err
+}
+
+// borrowedRecord is like Record, but its value is valid only until the next call of Marshal.
+func (t Topic[T]) borrowedRecord(v T) (r stele.Record, err error) {
 	if t.Marshal == nil {
 		return r, nilFunc("Topic.Marshal")
 	}
@@ -75,9 +82,10 @@ func (t Topic[T]) Decode(r stele.Record) (v T, err error) {
 func (t Topic[T]) records(values []T) (records []stele.Record, err error) {
 	records = make([]stele.Record, len(values))
 	for i := 0; i < len(values) && err == nil; i++ {
-		records[i], err = t.Record(values[i])
-		if i < len(values)-1 { // Marshal may reuse its buffer for the next value
-			records[i].Value = bytes.Clone(records[i].Value)
+		if i < len(values)-1 {
+			records[i], err = t.Record(values[i])
+		} else {
+			records[i], err = t.borrowedRecord(values[i]) // a call with one value needs no copy
 		}
 	}
 	return records, err
