@@ -30,8 +30,9 @@ type Memory struct {
 	// Leftovers retries the failed removals of tables. It may be nil, and must be set before the first use.
 	Leftovers *leftover.Set
 
-	budget int64
-	stores atomic.Int64 // that are open
+	budget  int64
+	stores  atomic.Int64 // that are open
+	filters filterBudget
 
 	adopting shortage.Mutex // held while a store leaves a database of its own; before mu
 
@@ -47,7 +48,11 @@ type Memory struct {
 
 // NewMemory returns the share of a budget, in bytes. It is a sixth, and stops growing where
 // the node's other limits do.
-func NewMemory(budget int64) *Memory { return &Memory{budget: min(budget, 8<<30)} }
+func NewMemory(budget int64) *Memory {
+	m := &Memory{budget: min(budget, 8<<30)}
+	m.filters.free = m.budget / 32 // about half of what the memtables and the presence table leave of the block cache
+	return m
+}
 
 // memtable returns the size of a full memtable. A larger one means fewer compactions, but comes out of the block cache.
 func (m *Memory) memtable() int64 { return m.share(32) }
