@@ -58,7 +58,7 @@ func (c client) call(ctx context.Context, method, path, body string, header ...s
 	return strings.TrimSpace(string(text)), err
 }
 
-// post returns the ID of the new message, or "" if the key was used before.
+// post returns the ID of the new message, or a sentence if the key was used before.
 func (c client) post(ctx context.Context, room, key, text string) (string, error) {
 	return c.call(ctx, "POST", "/rooms/"+room+"/messages", text, "Idempotency-Key", key)
 }

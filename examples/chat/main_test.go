@@ -344,6 +344,58 @@ func TestAShorterExpiryLeavesNoSilentGap(t *testing.T) {
 	})
 }
 
+func TestPagesContinuePastMessagesThatExpiredEarly(t *testing.T) {
+	runService(t, 1, time.Minute, func(t *testing.T, s *service) {
+		s.say("lobby", "1", "2")
+		brief := NewStreams(s.instance(0).rooms.Load().streams.store, time.Second)
+		for range 2 * pageLength { // one page will be empty
+			_, err := brief.Append(t.Context(), "lobby", []byte("{}"))
+			require.NoError(t, err)
+		}
+
+		virtual.Sleep(30 * time.Second)
+		last := s.say("lobby", "3")
+		texts, err := s.clients[0].history(t.Context(), "lobby", "")
+		require.NoError(t, err)
+		require.Equal(t, []string{"1", "2", "3"}, texts)
+
+		// No older page is offered once the older messages have expired, or belong to a new room.
+		virtual.Sleep(45 * time.Second)
+		require.Equal(t, textPage{texts: []string{"3"}, last: last}, s.page(0, "lobby", ""))
+		s.deleteRoom("lobby")
+		s.say("lobby", "new")
+		require.Equal(t, textPage{last: last}, s.page(0, "lobby", last))
+	})
+}
+
+func TestReadyGivesTheNodesReasonFirst(t *testing.T) {
+	runService(t, 3, 0, func(t *testing.T, s *service) {
+		s.kill(1)
+		s.kill(2)
+		s.restart(0)
+		virtual.Sleep(5 * time.Second)
+
+		reason := s.Node(0).Readiness().Reason
+		require.NotEmpty(t, reason)
+		_, err := s.clients[0].call(t.Context(), "GET", "/ready", "")
+		requireStatus(t, http.StatusServiceUnavailable, reason+"; the store is not open", err)
+	})
+}
+
+func TestABadCommandLineIsRefusedWithItsReason(t *testing.T) {
+	for _, bad := range []string{"-keep", "-keep=1h", "b"} {
+		_, err := parseMembers([]string{"a=localhost:1", bad})
+		require.ErrorContains(t, err, fmt.Sprintf("%q: want NAME=HOST:PORT, and all flags before", bad))
+	}
+
+	members, err := parseMembers([]string{"a=localhost:1"})
+	require.NoError(t, err)
+	require.Equal(t, []stele.Peer{{Name: "a", Addr: "localhost:1"}}, members)
+
+	t.Setenv("STELE_SECRET", "")
+	require.ErrorContains(t, run(stele.Config{InitialMembers: members}, "127.0.0.1:0", 0), "STELE_SECRET has 0 bytes")
+}
+
 func TestADeletedRoomIsUsedAgain(t *testing.T) {
 	runService(t, 1, time.Minute, func(t *testing.T, s *service) {
 		old := s.say("lobby", "old 1", "old 2")
@@ -406,9 +458,9 @@ func TestAPostWithAnUnknownOutcomeIsStoredOnce(t *testing.T) {
 		s.kill(1)
 
 		repeat := func() {
-			id, err := s.clients[2].post(t.Context(), "lobby", "k", "tea")
+			text, err := s.clients[2].post(t.Context(), "lobby", "k", "tea")
 			require.NoError(t, err)
-			require.Empty(t, id)
+			require.Contains(t, text, "already stored")
 		}
 		repeat()
 		s.say("lobby", "jam")
@@ -420,7 +472,7 @@ func TestAPostWithAnUnknownOutcomeIsStoredOnce(t *testing.T) {
 
 		id, err := s.clients[2].post(t.Context(), "other", "k", "tea")
 		require.NoError(t, err)
-		require.NotEmpty(t, id, "a key counts only in its room")
+		require.Regexp(t, `^1-\d+$`, id, "a key counts only in its room")
 	})
 }
 

@@ -4,6 +4,7 @@ package main
 
 import (
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"os"
@@ -71,7 +72,12 @@ func (d *deployment) start(i int) {
 	args := append([]string{"-name", fmt.Sprint("n", i), "-addr", d.nodes[i].addr}, d.members...)
 	cmd := exec.CommandContext(d.t.Context(), d.program, args...)
 	cmd.Dir = d.dir
-	cmd.Stderr = d.t.Output()
+
+	log, err := os.Create(d.logPath(i))
+	require.NoError(d.t, err)
+	d.t.Cleanup(func() { _ = log.Close() })
+	cmd.Stderr = io.MultiWriter(d.t.Output(), log)
+
 	if len(d.members) > 0 {
 		cmd.Env = append(os.Environ(), "STELE_SECRET=the-members-secret")
 	}
@@ -80,6 +86,8 @@ func (d *deployment) start(i int) {
 	d.t.Cleanup(func() { _ = cmd.Wait() }) // the end of the test kills it
 	d.running[i] = cmd
 }
+
+func (d *deployment) logPath(i int) string { return filepath.Join(d.dir, fmt.Sprint(i, ".log")) }
 
 func (d *deployment) awaitReady(i int) {
 	d.t.Helper()
@@ -114,6 +122,21 @@ func TestThreeProcessesAreKilledAndStopped(t *testing.T) {
 		l.addFollowers()
 	}
 	l.check()
+}
+
+func TestANodeThatCannotBeSparedSaysHowToStopIt(t *testing.T) {
+	longtest.Skip(t)
+	d := deploy(t, 3)
+	require.Zero(t, d.stop(0, syscall.SIGTERM))
+
+	require.NoError(t, d.running[1].Process.Signal(syscall.SIGTERM))
+	require.EventuallyWithT(t, func(c *assert.CollectT) {
+		log, err := os.ReadFile(d.logPath(1))
+		assert.NoError(c, err)
+		assert.Contains(c, string(log), "to stop at once")
+	}, 30*time.Second, 100*time.Millisecond)
+
+	require.Equal(t, -1, d.stop(1, syscall.SIGTERM), "the second signal kills it")
 }
 
 // With -artifacts, this test keeps a screenshot.

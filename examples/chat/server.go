@@ -83,11 +83,13 @@ func (s *server) routes() http.Handler {
 var errNotOpen = fmt.Errorf("the store is not open yet: %w", stele.ErrRetry)
 
 func (s *server) ready(w http.ResponseWriter, r *http.Request) {
-	if s.rooms.Load() == nil {
+	if s.rooms.Load() != nil {
+		s.node.ReadyHandler().ServeHTTP(w, r)
+	} else if node := s.node.Readiness(); !node.Ready() {
+		respondWithError(w, fmt.Errorf("%s; %w", node.Reason, errNotOpen))
+	} else {
 		respondWithError(w, errNotOpen)
-		return
 	}
-	s.node.ReadyHandler().ServeHTTP(w, r)
 }
 
 // inRoom checks the room's name and calls handle, which returns an error only before it has begun to respond.
@@ -155,6 +157,7 @@ func (s *server) post(w http.ResponseWriter, r *http.Request, room string) error
 
 	id, err := s.rooms.Load().streams.Append(ctx, room, value, once...)
 	if errors.Is(err, kv.ErrExists) {
+		fmt.Fprintln(w, "a message with this Idempotency-Key was already stored")
 		return nil
 	} else if err != nil {
 		return err
@@ -188,7 +191,7 @@ func readPost(w http.ResponseWriter, r *http.Request) ([]byte, error) {
 
 // A page is a part of a room's history.
 type page struct {
-	Messages []json.RawMessage `json:"messages"`        // oldest first
+	Messages []json.RawMessage `json:"messages"`        // oldest first; expiry can leave none even if there is an older page
 	Last     string            `json:"last"`            // the ID after which to follow, even if there are no messages
 	Older    string            `json:"older,omitempty"` // the "upto" of the page before, if there may be one
 }
@@ -203,8 +206,16 @@ func (s *server) history(w http.ResponseWriter, r *http.Request, room string) er
 	ctx, cancel := context.WithTimeout(r.Context(), callTimeout)
 	defer cancel()
 
-	messages, err := s.rooms.Load().streams.History(ctx, room, upTo, pageLength)
+	streams := s.rooms.Load().streams
+	messages, err := streams.History(ctx, room, upTo, pageLength)
 	if err != nil {
+		return err
+	}
+
+	var older ID
+	if len(messages) == pageLength {
+		older = messages[0].Previous
+	} else if older, err = streams.Older(ctx, room, upTo, pageLength); err != nil {
 		return err
 	}
 
@@ -212,8 +223,8 @@ func (s *server) history(w http.ResponseWriter, r *http.Request, room string) er
 	for _, message := range messages {
 		p.Messages = append(p.Messages, message.Value)
 	}
-	if len(messages) == pageLength && messages[0].Previous != (ID{}) {
-		p.Older = formatID(messages[0].Previous)
+	if older != (ID{}) {
+		p.Older = formatID(older)
 	}
 
 	body, err := json.Marshal(p)

@@ -29,13 +29,19 @@ const (
 	headName      = "~"
 )
 
-// ErrGone means that a stream cannot continue after an ID. The follower must start again from Last.
+// ErrGone means that a stream cannot continue after an ID. The follower must start again from Last, which
+// skips the messages that are still stored. A follower that needs them first pages back from that new ID with
+// History, and handles the messages whose Revision is higher than that of its old ID.
 var ErrGone = errors.New("the next messages have expired, or the stream was deleted or restored")
 
 // An ID names a message. The zero ID is the position before a stream's first message.
 type ID struct {
-	Number   uint64      // from 1, without gaps
-	Revision kv.Revision // tells messages apart if a deletion or a restore has reused their number
+	// Number counts from 1, without gaps.
+	Number uint64
+	// Revision tells messages apart if a deletion or a restore has reused their number. However, restoring the
+	// same backup twice reuses revisions too, so IDs can then repeat. For all such cases, see
+	// https://github.com/stelelog/stele/blob/main/docs/key-value.md#recovery-and-restore.
+	Revision kv.Revision
 }
 
 // A Message is an entry of a stream. It continues a follower's stream only if Previous is the follower's last ID.
@@ -46,6 +52,9 @@ type Message struct {
 }
 
 // Streams are the streams of one store. Their names may be any text. They are safe for concurrent use.
+//
+// While the store is deleted for a restore, calls fail with stele.ErrTopicDeleted, for which stele.HTTPStatus
+// gives 404. Respond with 503 instead, so that clients try again and do not take their stream for deleted.
 type Streams struct {
 	store *kv.Store
 	keep  time.Duration
@@ -108,7 +117,8 @@ func (s *Streams) Append(ctx context.Context, stream string, value []byte, also 
 }
 
 // History returns what is left of the limit messages that end with upTo, oldest first. For the newest page,
-// pass the result of Last. For an older page, pass Previous of the first message. limit is 1 to 10,000.
+// pass the result of Last. For an older page, pass Previous of the first message if the page was full, and
+// otherwise the result of Older. limit is 1 to 10,000.
 func (s *Streams) History(ctx context.Context, stream string, upTo ID, limit uint64) ([]Message, error) {
 	var messages []Message
 	end := keyOf(stream, upTo.Number)
@@ -127,6 +137,26 @@ func (s *Streams) History(ctx context.Context, stream string, upTo ID, limit uin
 		after = page.Next
 	}
 	return messages, nil
+}
+
+// Older returns the upTo of the page before a short or empty page, or the zero ID if no older message is stored.
+// A short page need not be the oldest, because once keep is lowered, new messages expire before old ones.
+// The result is only for History: a follower cannot continue after it.
+func (s *Streams) Older(ctx context.Context, stream string, upTo ID, limit uint64) (ID, error) {
+	if upTo.Number <= limit {
+		return ID{}, nil
+	}
+
+	page, err := s.store.List(ctx, prefixOf(stream), kv.ListConfig{Limit: 1})
+	if err != nil || len(page.Entries) == 0 {
+		return ID{}, err
+	}
+
+	older := ID{Number: upTo.Number - limit, Revision: upTo.Revision}
+	if oldest := page.Entries[0]; oldest.Key > keyOf(stream, older.Number) || oldest.Revision > older.Revision {
+		return ID{}, nil
+	}
+	return older, nil
 }
 
 // After returns up to limit messages that follow an ID without a gap, or ErrGone. It returns none at the end.
