@@ -242,12 +242,20 @@ func TestTheManualsViewsOfADeletedTenantAreRemoved(t *testing.T) {
 	})
 }
 
+// newPrices returns the manual's first view, and a mux that serves it.
+func newPrices() (*Prices, *http.ServeMux) {
+	view := new(Prices)
+	mux := http.NewServeMux()
+	mux.Handle("GET /prices/{item}", view)
+	return view, mux
+}
+
 // runPrices runs the manual's first program. It returns a function that requests an item's price.
 func (f *fixture) runPrices() func(item string) string {
-	mux := http.NewServeMux()
+	view, mux := newPrices()
 	ctx, cancel := context.WithCancel(f.Ctx)
 	ended := make(chan error, 1)
-	go func() { ended <- servePrices(ctx, f.Current(), mux) }()
+	go func() { ended <- view.Run(ctx, f.Current()) }()
 	f.Cleanup(func() { cancel(); <-ended })
 	virtual.Sleep(time.Second)
 
@@ -257,6 +265,27 @@ func (f *fixture) runPrices() func(item string) string {
 		require.Equal(f, http.StatusOK, w.Code, w.Body)
 		return strings.TrimSpace(w.Body.String())
 	}
+}
+
+func TestTheManualsPricesRunAgainAfterAnError(t *testing.T) {
+	run(t, 1, stele.TopicConfig{}, func(t *testing.T, f *fixture) {
+		view, mux := newPrices()
+		for _, item := range []string{"tea", "jam"} {
+			require.Equal(t, http.StatusServiceUnavailable, responseOf(mux, "/prices/"+item).Code)
+
+			f.Create("prices", stele.TopicConfig{})
+			f.Write("prices", 0, stele.Record{Key: []byte(item), Value: []byte("1")})
+			ended := make(chan error, 1)
+			go func() { ended <- view.Run(f.Ctx, f.Current()) }()
+			virtual.Sleep(time.Second)
+
+			require.Equal(t, "1\n", responseOf(mux, "/prices/"+item).Body.String())
+			require.Len(t, view.prices, 1, "the deleted topic's prices are gone")
+
+			require.NoError(t, f.Current().DeleteTopic(f.Ctx, "prices"))
+			require.ErrorIs(t, <-ended, stele.ErrTopicDeleted)
+		}
+	})
 }
 
 func TestTheManualsPricesSurviveAddedPartitions(t *testing.T) {
@@ -309,7 +338,7 @@ func TestTheManualsPricesWithRetentionNeedCompaction(t *testing.T) {
 			if compact {
 				require.Equal(t, "2", f.runPrices()("tea"))
 			} else {
-				require.ErrorIs(t, servePrices(f.Ctx, f.Current(), http.NewServeMux()), stele.ErrIncomplete)
+				require.ErrorIs(t, new(Prices).Run(f.Ctx, f.Current()), stele.ErrIncomplete)
 			}
 		})
 	}

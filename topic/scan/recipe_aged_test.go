@@ -38,12 +38,12 @@ func TestTheRecipesStartOnAnOldCluster(t *testing.T) {
 			f.WaitReady(2)
 			ctx, cancel := context.WithCancel(f.Ctx)
 
-			prices := http.NewServeMux()
+			view, prices := newPrices()
 			totals := &Totals{Topic: "sales", Root: root}
 			partial := &Totals{Topic: "recent-sales", Root: root}
 
 			var running sync.WaitGroup
-			running.Go(func() { assert.ErrorIs(f, servePrices(f.Ctx, node, prices), stele.ErrClosed) })
+			running.Go(func() { assert.ErrorIs(f, view.Run(f.Ctx, node), stele.ErrClosed) })
 			running.Go(func() { totals.Run(ctx, node) })
 			running.Go(func() { partial.Run(ctx, node) })
 			time.Sleep(12 * time.Second) // the totals are saved once
