@@ -171,6 +171,7 @@ func TestRetentionPassesOffset(t *testing.T) {
 		f.write(1, 0)
 		f.consume(1)
 		f.write(2, 0, 1)
+		f.trim(1, 1) // so the reset is not promised the other record of partition 1
 		require.NoError(t, f.node().ResetGroup(f.ctx, "g", "orders", stele.FromStart(), 1))
 		_, err := f.node().SetRetention(f.ctx, "orders", stele.Retention{Age: 3 * time.Second})
 		require.NoError(t, err)

@@ -284,8 +284,8 @@ func (w *world) seek(p int) {
 
 	w.note("seek partition %d to %d; FromStart: %t", p, at, to == stele.FromStart())
 	require.NoError(w, w.Current().SeekGroup(w.Ctx, groupName, input, to, uint32(p)))
-	w.moveTo(p, at, to == stele.FromStart())
-	virtual.Sleep(time.Second) // a running consumer learns of it
+	w.moveTo(p, at, to == stele.FromStart() && at > 0) // a complete partition is promised whole
+	virtual.Sleep(time.Second)                         // a running consumer learns of it
 }
 
 // restore replaces the topic with its backup.
