@@ -54,9 +54,9 @@ func describeCopies(due []Partition) string {
 
 	stuck := func(p Partition) bool { return p.Target != nil && p.Target.Stuck }
 	if i := slices.IndexFunc(due, stuck); i >= 0 {
-		return fmt.Sprintf("%d partition(s) have yet to be copied to it, such as %v, whose move is stuck", len(due), due[i])
+		return fmt.Sprintf("%d partition(s) still have too few replicas, such as %v, whose move is stuck", len(due), due[i])
 	}
-	return fmt.Sprintf("%d partition(s) have yet to be copied to it, such as %v", len(due), due[0])
+	return fmt.Sprintf("%d partition(s) still have too few replicas, such as %v", len(due), due[0])
 }
 
 // missingGrowth describes the copies that self is due to get and has room for, or returns "".

@@ -48,8 +48,8 @@ func TestTheReasonNamesAStuckCopyFirst(t *testing.T) {
 	v := cluster(2, nodes{1}, nodes{1})
 	v.Topics[0].MinReplicas = 1
 	v.Topics[0].Config.Replicas = 2
-	require.Equal(t, "2 partition(s) have yet to be copied to it, such as t/0", describeCopies(dueCopies(v, 2)))
+	require.Equal(t, "2 partition(s) still have too few replicas, such as t/0", describeCopies(dueCopies(v, 2)))
 
 	v.Topics[0].Partitions[1].Target = &metastore.Target{Stuck: true}
-	require.Equal(t, "2 partition(s) have yet to be copied to it, such as t/1, whose move is stuck", describeCopies(dueCopies(v, 2)))
+	require.Equal(t, "2 partition(s) still have too few replicas, such as t/1, whose move is stuck", describeCopies(dueCopies(v, 2)))
 }

@@ -139,7 +139,7 @@ func TestGrowthIsAwaitedThroughARestartOfTheSource(t *testing.T) {
 		g.createMany(2, 1024)
 		g.join()
 		g.join()
-		require.ErrorContains(t, waitInSync(t, g.Node(1), 10*time.Second), "2 partition(s) have yet to be copied to it, such as t")
+		require.ErrorContains(t, waitInSync(t, g.Node(1), 10*time.Second), "2 partition(s) still have too few replicas, such as t")
 
 		g.Close(0)
 		require.Error(t, waitInSync(t, g.Node(1), 20*time.Second), "the source is silent, but not dead")
