@@ -85,6 +85,8 @@ func (b *hedgeBudget) take(waitsFor storage.NodeID, lead, age time.Duration, now
 	if wait <= 0 {
 		r.probed = now
 	}
+	// A late read alone is not enough: the replica's responses must have stopped too. To hedge every slightly
+	// late read would keep the queue of a thin link from draining.
 	if grace := r.fastest / 4; r.prompt == minPrompt && r.fastest+grace > lead && !b.large.Load() {
 		wait = min(wait, grace-min(age-r.fastest, now.Sub(r.responded)))
 	}
