@@ -21,6 +21,7 @@ type load struct {
 
 	remaining atomic.Int64              // writes that may still start
 	latency   atomic.Pointer[histogram] // nil while latency is not recorded
+	timeline  atomic.Pointer[timeline]  // nil unless the mode wants one
 	acked     atomic.Int64              // records
 	failed    atomic.Int64              // writes
 	firstErr  atomic.Pointer[error]
@@ -63,6 +64,9 @@ func (l *load) finish(start time.Time, records int, err error) {
 	l.acked.Add(int64(records))
 	if h := l.latency.Load(); h != nil {
 		h.add(time.Since(start))
+	}
+	if t := l.timeline.Load(); t != nil {
+		t.add(start, time.Since(start))
 	}
 }
 

@@ -208,3 +208,19 @@ func TestHistogramError(t *testing.T) {
 		require.InEpsilon(t, float64(d)/1e3, h.quantile(.25), 0.008)
 	}
 }
+
+func TestTheWorstSecondIsFoundByItsMedian(t *testing.T) {
+	start := time.Now()
+	line := newTimeline(start, 2*time.Second)
+	for due, latencies := range map[time.Duration][]time.Duration{
+		-time.Millisecond:       {time.Minute},
+		0:                       {time.Millisecond, time.Millisecond, time.Second},
+		1500 * time.Millisecond: {20 * time.Millisecond},
+		2 * time.Second:         {time.Minute},
+	} {
+		for _, latency := range latencies {
+			line.add(start.Add(due), latency)
+		}
+	}
+	require.InEpsilon(t, 20_000, line.worstMedian(), 0.01)
+}

@@ -18,6 +18,7 @@ var modes = map[string]func(*run, context.Context) error{
 	"put":           (*run).put,
 	"cas":           (*run).cas,
 	"get":           (*run).get,
+	"grow":          (*run).grow,
 	"transact":      (*run).transact,
 	"transact-work": (*run).transactAndWork,
 	"keys":          (*run).keys,

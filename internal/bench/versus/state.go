@@ -130,7 +130,7 @@ func (r *run) openKeys(ctx context.Context) (Keys, error) {
 }
 
 // arrivalModes lists the modes that accept -arrivals.
-var arrivalModes = []string{"produce", "propose", "put", "get", "transact", "transact-work"}
+var arrivalModes = []string{"produce", "propose", "put", "get", "grow", "transact", "transact-work"}
 
 // arrivalCallers is the number of callers among which independent arrivals rotate.
 const arrivalCallers = 48

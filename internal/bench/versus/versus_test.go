@@ -78,11 +78,11 @@ func TestRebuild(t *testing.T) {
 func TestSubjects(t *testing.T) {
 	t.Parallel()
 	for subject, sequence := range map[string]string{
-		"stele":          "group queue consume coldread produce keyed flood dedup propose put cas get transact-work keys snapshot live idle failover",
+		"stele":          "group queue consume coldread produce keyed flood dedup propose put cas get grow transact-work keys snapshot live idle failover",
 		"nats-tcp":       "group queue consume produce live put cas transact transact-work",
 		"dragonboat-tcp": "produce",
 		"hraft-tcp":      "consume produce propose",
-		"etcd-grpc":      "consume produce put cas get",
+		"etcd-grpc":      "consume produce put cas get grow",
 	} {
 		t.Run(subject, func(t *testing.T) {
 			if subject != "stele" {

@@ -62,6 +62,8 @@ func markdown(all []*workload) string {
 		rateTable("Blocking Produce, calls per second", blocking, p50, p99, cpu),
 		rateTable("State machines and keys, calls per second", inModes(closed, "propose", "put", "cas", "get"), p50, p99, cpu, written),
 		subjectTable("Memory with a filled store", filled, peak),
+		subjectTable("A growing store", inModes(all, "grow"), column{"Puts/s", result.Rate}, p50, p99,
+			extra("Worst second, p50 ms", "worst_second_p50_ms", 1), written, peak),
 		subjectTable("Filled stores", inModes(all, "rebuild"), column{"Puts/s", result.Rate}, p99, written,
 			extra("MiB per node", "disk_mib", 1), extra("MiB of database", "database_mib", 1), extra("Rebuild s", "rebuild_s", 1)),
 		rateTable("Writes to two topics, calls per second", inModes(closed, "transact"), p50, p99, cpu),

@@ -138,7 +138,7 @@ func (w *workload) modeTerms() []string {
 		if w.Sync {
 			terms = append(terms, "blocking")
 		}
-	case "propose", "put", "cas":
+	case "propose", "put", "cas", "grow":
 		terms = []string{w.Mode, size, count(w.Inflight, "writer")}
 	case "transact", "transact-work":
 		terms = []string{size, partitions, count(w.Inflight, "caller")}
