@@ -102,10 +102,19 @@ func TestASilentReplicaFailsNoReadOfAFarClient(t *testing.T) {
 func TestASilentReplicaFailsNoReadIfRoundTripsVary(t *testing.T) {
 	longtest.Skip(t)
 	virtual.Test(t, func(t *testing.T) {
-		queue := &oneQueue{link: clock.Pacer{Rate: 1e12}, jitter: 12 * time.Millisecond}
-		queue.delay.Store(int64(34*time.Millisecond - 4*linkDelay))
+		// A read takes a round trip of the client, and another between the members.
+		const roundTrip, jitter = 34 * time.Millisecond, 12 * time.Millisecond
+		const fastest = roundTrip + 4*linkDelay
+		const slowest = fastest + jitter
+
+		// The first read that is lost can see responses to earlier reads for as long as the slowest takes. It hedges
+		// once they have stopped for a quarter of the fastest, and the hedge can be as slow.
+		const timeout = slowest + fastest/4 + slowest
+
+		queue := &oneQueue{link: clock.Pacer{Rate: 1e12}, jitter: jitter}
+		queue.delay.Store(int64(roundTrip - 4*linkDelay))
 		c := startOn(t, queue)
-		gets := c.startCalls(1000, 100*time.Millisecond, c.getter(100))
+		gets := c.startCalls(1000, timeout, c.getter(100))
 		defer gets.stop()
 
 		for node := range c.Len() {
