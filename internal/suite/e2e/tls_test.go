@@ -310,7 +310,7 @@ func TestTrustRefusals(t *testing.T) {
 	}
 	for want, change := range map[string]func(*stele.Config){
 		`Config.Secret = "15 bytes": want 16 to 1024 bytes, or nil`: func(c *stele.Config) { c.Secret = make([]byte, 15) },
-		`Config.Secret = "0 bytes": want 16`:                        func(c *stele.Config) { c.Secret = []byte{} },
+		`Config.Secret = "empty": want 16`:                          func(c *stele.Config) { c.Secret = []byte{} },
 		`Config.Secret = "1025 bytes": want 16`:                     func(c *stele.Config) { c.Secret = make([]byte, 1025) },
 		`Config.Secret = "set": want none when Transport is set`: func(c *stele.Config) {
 			c.Secret, c.Transport = make([]byte, 16), transport.NewNetwork(1, nil).Transport("a")
