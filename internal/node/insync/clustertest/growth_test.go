@@ -319,6 +319,8 @@ func TestInterruptedCopiesWaitForTheirTurn(t *testing.T) {
 
 				g.EventuallyLong(func() bool { return len(g.short(0, 3)) == 0 }, "three replicas")
 				require.Equal(t, 24, logs.FilterMessage("replica move started").Len(), "no move began twice")
+				require.Equal(t, 24, logs.FilterField(zap.String("from", "nowhere")).Len(), "each move only adds a replica")
+				require.Zero(t, logs.FilterField(zap.String("why", "the new replica has replaced the old one")).Len())
 				require.Zero(t, logs.FilterMessageSnippet("log copy failed").Len())
 			})
 		})

@@ -136,6 +136,8 @@ func stepOf(f *moveFacts) nextStep {
 func (f *moveFacts) stepOfVoter() nextStep {
 	old := f.target.Remove
 	switch {
+	case old == 0:
+		return nextStep{step: stepFinish, phase: phaseFinished, why: "the new replica has been added"}
 	case !f.isMember(old):
 		return nextStep{step: stepFinish, phase: phaseFinished, why: "the new replica has replaced the old one"}
 	case old == f.self && f.successor && !f.declined && !f.caughtUp: // the new replica may have died
