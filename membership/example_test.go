@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"strings"
@@ -23,6 +24,7 @@ import (
 // stele does.
 type node struct {
 	name    string
+	process uint64
 	net     transport.Transport
 	store   *storage.Store
 	genesis *membership.Genesis
@@ -57,7 +59,8 @@ func open(network *transport.Network, dir, name string, initial []membership.Pee
 		Name: name, Nonce: id.Nonce, Addr: name, Peers: others, Caller: n,
 		Leader: n.leader, Reached: n.reached, Every: 50 * time.Millisecond,
 	})
-	if err := n.net.Start(transport.Identity{Cluster: "hello", Name: name}, n); err != nil {
+	n.process = rand.Uint64() // lets peers refuse a second process with this identity
+	if err := n.net.Start(transport.Identity{Cluster: "hello", Name: name, Process: n.process}, n); err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithCancel(context.Background())
@@ -79,7 +82,7 @@ func (n *node) run(ctx context.Context, joiner *membership.Joiner) error {
 	}
 	id := n.store.Identity()
 	place, _ := state.Place(n.name, id.Nonce)
-	n.net.SetIdentity(transport.Identity{Cluster: "hello", Name: n.name, ClusterID: place.ClusterID, Node: uint64(place.Node)})
+	n.net.SetIdentity(transport.Identity{Cluster: "hello", Name: n.name, ClusterID: place.ClusterID, Node: uint64(place.Node), Process: n.process})
 	genesis := metastore.Genesis{ClusterID: place.ClusterID, Epoch: place.Epoch}
 	if state.Adopted != nil { // a node that joined starts empty and replicates from the others
 		for i, m := range state.Adopted.Members {
