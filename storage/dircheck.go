@@ -188,9 +188,9 @@ func (c *dirCheck) lacksMark() bool {
 
 // lose records the first proof. The error must not match fs.ErrNotExist, which callers take for a harmless absence.
 func (c *dirCheck) lose(path, proof string) {
-	// The advice is conditional, because a removal that is in progress may not have reached the journal yet.
+	// The advice is conditional, because an intact journal does not prove that the other files are there.
 	if journal := c.journal.Load(); journal != nil && !journal.isUnlinked() {
-		proof += "; if the journal is untouched, as when only LOCK or a symbolic link was removed, " +
+		proof += "; if only LOCK or a symbolic link was removed, or the directory was moved, " +
 			"the data is intact: restore the path and restart the node"
 	}
 
