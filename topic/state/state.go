@@ -264,7 +264,7 @@ func (r *Replica[R]) read(ctx context.Context, next stele.Offset, f func()) erro
 // Snapshot takes a snapshot now, and returns when it is durable on a quorum. It trims the log
 // to the snapshot before, unless a backup is running.
 //
-// Snapshots are streamed at most 512 KiB at a time. While a copy restores one and catches up, the log is not
+// Snapshots are streamed 512 KiB at a time. While a copy restores one and catches up, the log is not
 // trimmed past it. That lasts up to an hour, or five minutes after its node has crashed.
 func (r *Replica[R]) Snapshot(ctx context.Context) error { return r.engine.Snapshot(ctx) }
 

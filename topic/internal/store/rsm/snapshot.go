@@ -92,10 +92,6 @@ func (r *Replica[R]) supersede(next storage.Offset) {
 func (r *Replica[R]) Snapshot(ctx context.Context) error { return r.untilStop(ctx, r.snapshotNow) }
 
 func (r *Replica[R]) snapshotNow(ctx context.Context) error {
-	// This also hurries a snapshot that has already begun, which the caller must wait for.
-	r.snapshotCallers.Add(1)
-	defer r.snapshotCallers.Add(-1)
-
 	end, err := r.End(ctx)
 	if err != nil {
 		return err
@@ -194,7 +190,7 @@ func (r *Replica[R]) commitSnapshot(ctx context.Context) error {
 
 	err := r.withCapture(func(at progress, write func(io.Writer) error) (err error) {
 		counted.next = at.next
-		offset, err = r.log.writeSnapshot(ctx, at, r.paceFrom(at), write)
+		offset, err = r.log.writeSnapshot(ctx, at, write)
 		return err
 	})
 	if err != nil {

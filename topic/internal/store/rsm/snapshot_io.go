@@ -6,31 +6,29 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 )
+
+const chunkBytes = 512 << 10
 
 // A snapshotWriter appends a snapshot's chunks, one at a time.
 type snapshotWriter struct {
 	ctx      context.Context
 	log      *Log
 	producer *topic.Producer
-	pace     pace
 	marker   marker
 	chunks   uint64
 	buf      []byte
-	next     nextChunk // for the bytes in buf
 	err      error
 }
 
 // writeSnapshot stores a snapshot that was taken at p, and returns the offset of the entry that
 // commits it.
-func (l *Log) writeSnapshot(ctx context.Context, p progress, pace pace, write func(io.Writer) error) (storage.Offset, error) {
-	m, err := l.writeChunks(ctx, p, pace, write)
+func (l *Log) writeSnapshot(ctx context.Context, p progress, write func(io.Writer) error) (storage.Offset, error) {
+	m, err := l.writeChunks(ctx, p, write)
 	if err != nil {
 		return 0, err
 	}
@@ -46,21 +44,14 @@ func (l *Log) appendMarker(ctx context.Context, m marker) (storage.Offset, error
 
 // writeChunks stores the chunks of a snapshot or a load. They have no effect until the marker that it
 // returns, whose id is not 0, is in the log. After an error, the marker describes the chunks that were sent.
-func (l *Log) writeChunks(ctx context.Context, p progress, pace pace, write func(io.Writer) error) (marker, error) {
+func (l *Log) writeChunks(ctx context.Context, p progress, write func(io.Writer) error) (marker, error) {
 	producer, err := l.manager.NewProducer(topic.ProducerConfig{Codec: topic.CodecS2})
 	if err != nil {
 		return marker{}, err
 	}
 	defer abort(producer)
 
-	w := &snapshotWriter{
-		ctx:      ctx,
-		log:      l,
-		producer: producer,
-		pace:     pace,
-		marker:   marker{id: l.env.Rand() | 1, progress: p},
-		next:     nextChunk{bytes: fullChunkBytes}, // a small snapshot is one chunk at any pace
-	}
+	w := &snapshotWriter{ctx: ctx, log: l, producer: producer, marker: marker{id: l.env.Rand() | 1, progress: p}}
 	if err := write(w); err != nil && w.err == nil {
 		return w.marker, err
 	}
@@ -70,11 +61,11 @@ func (l *Log) writeChunks(ctx context.Context, p progress, pace pace, write func
 
 func (w *snapshotWriter) Write(p []byte) (n int, _ error) {
 	for n < len(p) && w.err == nil {
-		if len(w.buf) == w.next.bytes {
+		if len(w.buf) == chunkBytes {
 			w.flush()
 			continue
 		}
-		take := min(len(p)-n, w.next.bytes-len(w.buf))
+		take := min(len(p)-n, chunkBytes-len(w.buf))
 		w.buf = append(w.buf, p[n:n+take]...)
 		n += take
 	}
@@ -86,14 +77,8 @@ func (w *snapshotWriter) flush() {
 		return
 	}
 
-	if w.next.pause > 0 {
-		// An ended context fails the write below.
-		_ = clock.Sleep(w.ctx, w.next.pause, nil)
-	}
-
 	m := &w.marker
 	key := chunkKey{m.id, m.next, w.chunks}.encode()
-	began := time.Now()
 	offset, hold, err := w.log.produce(w.ctx, w.producer, snapshots, topic.Record{Key: key, Value: w.buf})
 	hold.Release()
 	m.last = offset
@@ -105,8 +90,6 @@ func (w *snapshotWriter) flush() {
 	m.size += int64(len(w.buf))
 	m.checksum = codec.UpdateChecksum(m.checksum, w.buf)
 	w.chunks++
-
-	w.next = w.pace(storedChunk{bytes: len(w.buf), took: time.Since(began), total: m.size})
 	w.buf = w.buf[:0]
 }
 
@@ -123,9 +106,7 @@ type snapshotReader struct {
 }
 
 func (r reader) readSnapshot(ctx context.Context, m marker) *snapshotReader {
-	c := r.newCursor(snapshots, m.first)
-	c.maxBytes = fullChunkBytes + smallChunkBytes // so that small chunks need no more round trips than full ones
-	return &snapshotReader{ctx: ctx, marker: m, cursor: c}
+	return &snapshotReader{ctx: ctx, marker: m, cursor: r.newCursor(snapshots, m.first)}
 }
 
 func (r *snapshotReader) Read(p []byte) (int, error) {
