@@ -56,9 +56,9 @@ func TestAQuietTopicKeepsItsCallsBesideANoisyOne(t *testing.T) {
 					return err
 				}
 
-				// The quiet topic takes part in the collapse. The count includes the limit's first probe, around which
-				// it can lose three seconds of calls, so it must cover more than ten times as long.
-				const seconds = 40
+				// The quiet topic takes part in the collapse. It can lose five seconds of calls around the limit's first
+				// probe, and three more about once in two minutes. A tenth of the count must cover the first and two others.
+				const seconds = 120
 				var quietCalls *tally
 				quiet.calls.Go(func() {
 					quiet.arrive(row.quietRate, 16*time.Second, deadline)
