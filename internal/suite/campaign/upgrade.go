@@ -17,7 +17,7 @@ import (
 const (
 	upgradeName = "upgrade"
 	// oldCommit is the last release, and oldVersion its newest cluster version.
-	oldCommit  = "a9ec1f63"
+	oldCommit  = "99c75702"
 	oldVersion = 9
 )
 
