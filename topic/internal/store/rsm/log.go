@@ -204,12 +204,11 @@ func (l *Log) trim(ctx context.Context, to extent) error {
 
 // A cursor reads the records of a partition. They stay valid.
 type cursor struct {
-	log      tap.Log
-	maxBytes int // of a read
-	next     storage.Offset
-	rest     []byte // batches
-	stamp    int64  // of the current record, in Unix ms
-	records  batch.Records
+	log     tap.Log
+	next    storage.Offset
+	rest    []byte // batches
+	stamp   int64  // of the current record, in Unix ms
+	records batch.Records
 }
 
 // A reader reads both partitions for one goroutine. It remembers their ends and which replicas
@@ -224,7 +223,7 @@ func (l *Log) newReader() reader {
 }
 
 func (r reader) newCursor(partition uint32, from storage.Offset) *cursor {
-	return &cursor{log: r.logs[partition], maxBytes: readBytes, next: from}
+	return &cursor{log: r.logs[partition], next: from}
 }
 
 // errTrimmed means that the records that a cursor needs were removed.
@@ -237,7 +236,7 @@ func (c *cursor) fetch(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		got, err := c.log.Read(ctx, node, ext.Position{Mark: ext.Mark{Offset: c.next}}, c.maxBytes)
+		got, err := c.log.Read(ctx, node, ext.Position{Mark: ext.Mark{Offset: c.next}}, readBytes)
 		if out, ok := errors.AsType[*topic.OutOfRangeError](err); ok && out.Start > c.next {
 			return errTrimmed
 		}

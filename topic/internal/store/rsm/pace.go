@@ -1,16 +1,22 @@
 package rsm
 
-import "time"
+import (
+	"time"
+
+	"github.com/klauspost/compress/s2"
+)
 
 // Chunks and commands share the nodes' journals, so each command waits for the chunk before it. With full chunks alone, a
 // snapshot would take nearly all of a disk, and the fewer commands there are, the more it would take. With small chunks
 // alone, a busy log would grow to many times the size of the snapshot before it could be trimmed.
 //
-// A snapshot therefore writes small chunks with pauses only after a chunk has been slow, and only while it is ahead of
-// the log. Slow is relative to the snapshot's quickest write, because round trips between distant members delay no command.
+// A snapshot therefore writes small chunks with pauses only after a slow chunk, while the log grows and the snapshot is
+// ahead of it. Slow is relative to the snapshot's quickest write, because the round trips between distant members
+// delay no command.
 
 const (
-	fullChunkBytes  = 512 << 10
+	fullChunkBytes = 512 << 10
+	// smallChunkBytes is the size of a small chunk on the disks, where it is compressed.
 	smallChunkBytes = 64 << 10
 	// longestPause limits the pause after a chunk, which may have waited for an election and not for a disk.
 	longestPause = 200 * time.Millisecond
@@ -18,8 +24,19 @@ const (
 
 // A storedChunk describes the latest chunk of a snapshot.
 type storedChunk struct {
+	data  []byte        // before compression
 	took  time.Duration // until it was committed
 	total int64         // bytes of the snapshot so far
+}
+
+// smallSize returns how many bytes of data like this chunk's make a small chunk. Fewer would only add commits.
+func (c storedChunk) smallSize() int {
+	sample := c.data[:min(len(c.data), smallChunkBytes)]
+	compressed := s2.EstimateBlockSize(sample)
+	if compressed <= 0 {
+		return smallChunkBytes // it does not compress
+	}
+	return int(min(smallChunkBytes*int64(len(sample))/int64(compressed), fullChunkBytes))
 }
 
 // A nextChunk says how to write the next chunk of a snapshot.
@@ -40,20 +57,26 @@ type pacer struct {
 	harmless int           // bytes of a chunk that is expected not to be slow
 }
 
-// next plans the chunk after last. The log has grown by logGrowth bytes since the snapshot was captured.
-func (p *pacer) next(last storedChunk, logGrowth int64) nextChunk {
+// A growth is what the log has gained since a snapshot was captured.
+type growth struct {
+	entries int64
+	bytes   int64
+}
+
+// next plans the chunk after last.
+func (p *pacer) next(last storedChunk, log growth) nextChunk {
 	p.quickest = min(p.quickest, last.took)
 	delay := last.took - p.quickest
 
-	// Without commands, a slow chunk delays nobody.
-	if logGrowth <= 0 {
+	// With less than one command for each full chunk, a slow chunk hardly delays anybody.
+	if log.entries*fullChunkBytes < last.total {
 		return fullPace(last)
 	}
 
 	var pause time.Duration
 	if delay > p.quickest/2 {
 		// The pause lets the disks work off the commands that have queued behind the chunk.
-		p.harmless = smallChunkBytes
+		p.harmless = last.smallSize()
 		pause = min(delay, longestPause)
 	} else {
 		p.harmless = min(2*p.harmless, fullChunkBytes)
@@ -61,7 +84,7 @@ func (p *pacer) next(last storedChunk, logGrowth int64) nextChunk {
 
 	// The snapshot writes three bytes for two of the log, if it can. Four would leave the disks no spare time
 	// beside commands that use a third of them.
-	behind := logGrowth*3/2 - last.total
+	behind := log.bytes*3/2 - last.total
 	if behind > 0 {
 		return nextChunk{bytes: max(p.harmless, int(min(behind, fullChunkBytes)))}
 	}
@@ -87,6 +110,11 @@ func (r *Replica[R]) paceFrom(captured progress, claim time.Duration) pace {
 		if r.snapshotCallers.Load() > 0 {
 			return fullPace(last)
 		}
-		return p.next(last, r.logBytes.Load()-captured.bytes)
+
+		applied, _ := r.applied()
+		return p.next(last, growth{
+			entries: int64(applied - captured.next),
+			bytes:   r.logBytes.Load() - captured.bytes,
+		})
 	}
 }

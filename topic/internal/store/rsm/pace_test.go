@@ -1,6 +1,9 @@
 package rsm
 
 import (
+	"bytes"
+	"math/rand/v2"
+	"slices"
 	"testing"
 	"time"
 
@@ -25,18 +28,18 @@ var (
 	fullChunk = nextChunk{bytes: fullChunkBytes}
 )
 
-// beginSnapshot returns the pace of a snapshot during which a command has been applied.
+// beginSnapshot returns the pace of a snapshot during which many tiny commands have been applied.
 func beginSnapshot(r *Replica[struct{}], claim time.Duration) pace {
-	r.logBytes.Store(capturedAt + 100)
+	r.mu.applied = 100
+	r.logBytes.Store(capturedAt + 5000)
 	return r.paceFrom(progress{bytes: capturedAt}, claim)
 }
 
 func TestSlowChunksHurryOnlyToKeepUpWithTheLog(t *testing.T) {
 	const level = 2 << 20 // two thirds of the snapshot so far
 
-	for growth, want := range map[int64]nextChunk{
-		-capturedAt:     fullChunk, // another replica has committed a snapshot
-		0:               fullChunk,
+	for grown, want := range map[int64]nextChunk{
+		-capturedAt:     afterPause, // another replica has committed a snapshot
 		1:               afterPause,
 		level:           afterPause,
 		level + 2:       {bytes: smallChunkBytes},
@@ -45,8 +48,8 @@ func TestSlowChunksHurryOnlyToKeepUpWithTheLog(t *testing.T) {
 	} {
 		var r Replica[struct{}]
 		next := beginSnapshot(&r, claimTook)
-		r.logBytes.Store(capturedAt + growth)
-		require.Equal(t, want, next(slowChunk), "with %d more bytes of log", growth)
+		r.logBytes.Store(capturedAt + grown)
+		require.Equal(t, want, next(slowChunk), "with %d more bytes of log", grown)
 	}
 }
 
@@ -61,9 +64,31 @@ func TestChunksGrowAgainAfterAStall(t *testing.T) {
 	next := beginSnapshot(new(Replica[struct{}]), claimTook)
 	require.Equal(t, longestPause, next(storedChunk{took: time.Minute, total: 1 << 20}).pause)
 
-	for _, bytes := range []int{128 << 10, 256 << 10, fullChunkBytes, fullChunkBytes} {
-		require.Equal(t, nextChunk{bytes: bytes}, next(storedChunk{took: claimTook, total: 1 << 20}))
+	for _, size := range []int{128 << 10, 256 << 10, fullChunkBytes, fullChunkBytes} {
+		require.Equal(t, nextChunk{bytes: size}, next(storedChunk{took: claimTook, total: 1 << 20}))
 	}
+}
+
+func TestRareCommandsLeaveChunksFull(t *testing.T) {
+	// The snapshot has the bytes of six full chunks.
+	for entries, want := range map[int64]nextChunk{0: fullChunk, 5: fullChunk, 6: afterPause} {
+		p := pacer{quickest: claimTook}
+		require.Equal(t, want, p.next(slowChunk, growth{entries: entries}), "after %d commands", entries)
+	}
+}
+
+func TestASmallChunkHasItsSizeAfterCompression(t *testing.T) {
+	random := make([]byte, fullChunkBytes)
+	_, _ = rand.NewChaCha8([32]byte{}).Read(random) // never fails
+
+	var doubled []byte
+	for value := range slices.Chunk(random[:fullChunkBytes/2], 1000) {
+		doubled = append(append(doubled, value...), value...)
+	}
+
+	require.Equal(t, smallChunkBytes, storedChunk{data: random}.smallSize())
+	require.InEpsilon(t, 2*smallChunkBytes, storedChunk{data: doubled}.smallSize(), 0.1)
+	require.Equal(t, fullChunkBytes, storedChunk{data: bytes.Repeat([]byte("a"), fullChunkBytes)}.smallSize())
 }
 
 func TestASlowClaimDoesNotHideASlowDisk(t *testing.T) {
