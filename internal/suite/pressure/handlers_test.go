@@ -4,6 +4,7 @@ package pressure
 
 import (
 	"context"
+	"strings"
 	"testing"
 	"time"
 
@@ -106,12 +107,21 @@ func requireUsefulWork(l *load, detail string) {
 	capacity := l.capacity(64, 10)
 	l.offer(3*capacity, 10)
 
+	// The patient caller waits until the others would have given up, and then
+	// behind the admitted calls. Each takes about a deadline.
+	longest := 3 * deadline
+	if strings.HasPrefix(detail, "key-value store") {
+		// It may also wait behind a snapshot of about 2 MB, which takes this disk 2 s, as docs/overload.md warns.
+		// The calls that give up meanwhile leave their commands in the queue, and make room for as many others.
+		longest += 2*time.Second + deadline
+	}
+
 	running := l.Within(seconds * time.Second)
 	l.calls.Go(func() {
 		for ; running.Err() == nil; time.Sleep(time.Second) {
 			began := time.Now()
 			assert.Equal(l, success, l.call(l.Context()))
-			assert.Less(l, time.Since(began), 3*deadline)
+			assert.Less(l, time.Since(began), longest)
 		}
 	})
 

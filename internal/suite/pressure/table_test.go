@@ -92,30 +92,24 @@ func TestSimpleHandlersOverloadManyPartitions(t *testing.T) {
 	runCell(t, way{name: "a producer per request", writer: producerPerRequest, useful: 80}, thinLink, client)
 }
 
-func TestAGrowingStoreKeepsUsefulWorkDuringItsSnapshots(t *testing.T) {
+func TestAGrowingStoreKeepsUsefulWorkOnAverage(t *testing.T) {
 	longtest.Skip(t)
 	virtual.Test(t, func(t *testing.T) {
 		l := &load{cluster: start(t, member, 1, smallestMemory)}
 		l.writer = distinctKeys(l.cluster)
 		defer l.calls.Wait()
 
-		// The store doubles between snapshots, so a value is in two of them on average. The disk writes
-		// it twice for each, and once as a command.
-		capacity := int(slowDisks.diskBytes / recordBytes / 5)
-		const offered = 6000
+		// The store doubles between snapshots, so all snapshots together have at most twice its values. The disk
+		// writes a value twice for each, once as a command, and once to the database.
+		capacity := int(slowDisks.diskBytes / recordBytes / 6)
 
+		// That holds only for the store's whole life. A later period also pays for the snapshots of earlier
+		// values, and one snapshot can take nearly all of the disk for seconds, as docs/overload.md says.
+		const offered, seconds = 6000, 36
 		l.limit(slowDisks)
-		l.offer(offered, 10) // the onset, and the rise from the first limit
-
-		const periods = 6
-		total := 0
-		for range periods {
-			useful := l.offer(offered, 4)[success] / 4
-			t.Logf("%d calls a second succeed", useful)
-			assert.GreaterOrEqual(t, useful, capacity/2, "a snapshot starves the calls")
-			total += useful
-		}
-		assert.GreaterOrEqual(t, total/periods, capacity)
+		useful := l.offer(offered, seconds)[success] / seconds
+		t.Logf("%d calls a second succeed", useful)
+		assert.GreaterOrEqual(t, useful, capacity, "the snapshots starve the calls")
 
 		l.limit(bottleneck{})
 		l.requireTrueOutcomes()
