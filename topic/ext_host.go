@@ -64,6 +64,7 @@ func (h extHost) Env() ext.Env {
 		Propagator:  h.m.propagator,
 		Time:        h.m.time,
 		ErasureStep: h.m.erasureStep(),
+		RaftStats:   c.Host.Stats,
 	}
 }
 

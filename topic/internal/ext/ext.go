@@ -231,6 +231,8 @@ type Env struct {
 	Time *clustertime.Clock
 	// ErasureStep is how often each part erases deleted data, or 0. See package retention.
 	ErasureStep time.Duration
+	// RaftStats returns the counters of the node's raft host, which include those of its journal.
+	RaftStats func() raftlog.Stats
 }
 
 // TopicDeleted reports whether the local metadata shows that no active topic has a name.

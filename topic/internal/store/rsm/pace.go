@@ -1,9 +1,12 @@
 package rsm
 
 import (
+	"slices"
 	"time"
 
 	"github.com/klauspost/compress/s2"
+
+	"github.com/stelelog/stele/raftlog"
 )
 
 // Chunks and commands share the nodes' journals, so each command waits for the chunk before it. With full chunks alone, a
@@ -12,7 +15,7 @@ import (
 //
 // A snapshot therefore writes small chunks with pauses only after a slow chunk, while the log grows and the snapshot is
 // ahead of it. Slow is relative to the snapshot's quickest write, because the round trips between distant members
-// delay no command.
+// delay no command. The local journal must have been slow too, because smaller chunks do not relieve a busy processor.
 
 const (
 	fullChunkBytes = 512 << 10
@@ -20,6 +23,10 @@ const (
 	smallChunkBytes = 64 << 10
 	// longestPause limits the pause after a chunk, which may have waited for an election and not for a disk.
 	longestPause = 200 * time.Millisecond
+	// slowRound is what the journal takes for a full chunk at about 250 MB/s. It is a bound of raftlog.Stats.SyncLatency.
+	slowRound = 2 * time.Millisecond
+	// trustedChunks is how many full chunks follow one that the journal wrote quickly.
+	trustedChunks = 16
 )
 
 // A storedChunk describes the latest chunk of a snapshot.
@@ -29,14 +36,19 @@ type storedChunk struct {
 	total int64         // bytes of the snapshot so far
 }
 
-// smallSize returns how many bytes of data like this chunk's make a small chunk. Fewer would only add commits.
-func (c storedChunk) smallSize() int {
+// compression estimates by what factor compression shrinks the chunk.
+func (c storedChunk) compression() float64 {
 	sample := c.data[:min(len(c.data), smallChunkBytes)]
 	compressed := s2.EstimateBlockSize(sample)
 	if compressed <= 0 {
-		return smallChunkBytes // it does not compress
+		return 1 // it does not compress
 	}
-	return int(min(smallChunkBytes*int64(len(sample))/int64(compressed), fullChunkBytes))
+	return float64(len(sample)) / float64(compressed)
+}
+
+// smallSize returns how many bytes of data like this chunk's make a small chunk. Fewer would only add commits.
+func (c storedChunk) smallSize() int {
+	return int(min(smallChunkBytes*c.compression(), fullChunkBytes))
 }
 
 // A nextChunk says how to write the next chunk of a snapshot.
@@ -55,6 +67,7 @@ func fullPace(storedChunk) nextChunk { return nextChunk{bytes: fullChunkBytes} }
 type pacer struct {
 	quickest time.Duration // of its writes
 	harmless int           // bytes of a chunk that is expected not to be slow
+	trusted  int           // chunks that stay full, however slow they are
 }
 
 // A growth is what the log has gained since a snapshot was captured.
@@ -63,8 +76,29 @@ type growth struct {
 	bytes   int64
 }
 
+// A journalWork is what the local journal has done since the chunk before the latest.
+type journalWork struct {
+	bytes int64
+	slow  bool // some round took longer than slowRound
+}
+
+func workBetween(before, after raftlog.Stats) journalWork {
+	first := slices.Index(after.SyncLatency.Bounds, slowRound) + 1
+	return journalWork{
+		bytes: int64(after.RoundBytes - before.RoundBytes),
+		slow:  !slices.Equal(before.SyncLatency.Counts[first:], after.SyncLatency.Counts[first:]),
+	}
+}
+
+// wroteQuickly reports whether the journal has written a chunk without a slow round.
+func (j journalWork) wroteQuickly(c storedChunk) bool {
+	// The other members may have committed the chunk while this journal is still writing it.
+	// The margin is for the error of the estimate.
+	return !j.slow && float64(j.bytes) >= 0.75*float64(len(c.data))/c.compression()
+}
+
 // next plans the chunk after last.
-func (p *pacer) next(last storedChunk, log growth) nextChunk {
+func (p *pacer) next(last storedChunk, log growth, journal journalWork) nextChunk {
 	p.quickest = min(p.quickest, last.took)
 	delay := last.took - p.quickest
 
@@ -73,8 +107,19 @@ func (p *pacer) next(last storedChunk, log growth) nextChunk {
 		return fullPace(last)
 	}
 
+	// A busy processor makes many rounds of a quick disk slow, but nothing makes a slow disk's round quick.
+	quick := journal.wroteQuickly(last)
+	if quick && len(last.data) == fullChunkBytes {
+		p.trusted = trustedChunks
+		p.harmless = fullChunkBytes
+	}
+	if p.trusted > 0 {
+		p.trusted--
+		return fullPace(last)
+	}
+
 	var pause time.Duration
-	if delay > p.quickest/2 {
+	if !quick && delay > p.quickest/2 {
 		// The pause lets the disks work off the commands that have queued behind the chunk.
 		p.harmless = last.smallSize()
 		pause = min(delay, longestPause)
@@ -105,16 +150,22 @@ func (r *Replica[R]) paceFrom(captured progress, claim time.Duration) pace {
 		quickest: claim,
 		harmless: fullChunkBytes,
 	}
+	stats := r.log.env.RaftStats()
+
 	return func(last storedChunk) nextChunk {
+		before := stats
+		stats = r.log.env.RaftStats()
+
 		// An erasure has a deadline, and waits for this snapshot.
 		if r.snapshotCallers.Load() > 0 {
 			return fullPace(last)
 		}
 
 		applied, _ := r.applied()
-		return p.next(last, growth{
+		log := growth{
 			entries: int64(applied - captured.next),
 			bytes:   r.logBytes.Load() - captured.bytes,
-		})
+		}
+		return p.next(last, log, workBetween(before, stats))
 	}
 }

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele/raftlog"
 )
 
 const (
@@ -18,6 +20,7 @@ const (
 
 var (
 	slowChunk = storedChunk{
+		data:  randomChunk(),
 		took:  claimTook + 60*time.Millisecond,
 		total: 3 << 20,
 	}
@@ -28,8 +31,24 @@ var (
 	fullChunk = nextChunk{bytes: fullChunkBytes}
 )
 
-// beginSnapshot returns the pace of a snapshot during which many tiny commands have been applied.
+func randomChunk() []byte {
+	data := make([]byte, fullChunkBytes)
+	_, _ = rand.NewChaCha8([32]byte{}).Read(data) // never fails
+	return data
+}
+
+// beginSnapshot returns the pace of a snapshot on a slow disk, during which many tiny commands have been applied.
 func beginSnapshot(r *Replica[struct{}], claim time.Duration) pace {
+	var rounds uint64
+	r.log = new(Log)
+	r.log.env.RaftStats = func() raftlog.Stats {
+		rounds++
+		return raftlog.Stats{SyncLatency: raftlog.Histogram{
+			Bounds: []time.Duration{slowRound},
+			Counts: []uint64{0, rounds},
+		}}
+	}
+
 	r.mu.applied = 100
 	r.logBytes.Store(capturedAt + 5000)
 	return r.paceFrom(progress{bytes: capturedAt}, claim)
@@ -73,13 +92,12 @@ func TestRareCommandsLeaveChunksFull(t *testing.T) {
 	// The snapshot has the bytes of six full chunks.
 	for entries, want := range map[int64]nextChunk{0: fullChunk, 5: fullChunk, 6: afterPause} {
 		p := pacer{quickest: claimTook}
-		require.Equal(t, want, p.next(slowChunk, growth{entries: entries}), "after %d commands", entries)
+		require.Equal(t, want, p.next(slowChunk, growth{entries: entries}, journalWork{slow: true}), "after %d commands", entries)
 	}
 }
 
 func TestASmallChunkHasItsSizeAfterCompression(t *testing.T) {
-	random := make([]byte, fullChunkBytes)
-	_, _ = rand.NewChaCha8([32]byte{}).Read(random) // never fails
+	random := randomChunk()
 
 	var doubled []byte
 	for value := range slices.Chunk(random[:fullChunkBytes/2], 1000) {
@@ -89,6 +107,51 @@ func TestASmallChunkHasItsSizeAfterCompression(t *testing.T) {
 	require.Equal(t, smallChunkBytes, storedChunk{data: random}.smallSize())
 	require.InEpsilon(t, 2*smallChunkBytes, storedChunk{data: doubled}.smallSize(), 0.1)
 	require.Equal(t, fullChunkBytes, storedChunk{data: bytes.Repeat([]byte("a"), fullChunkBytes)}.smallSize())
+}
+
+func TestABusyProcessorIsNotTakenForASlowDisk(t *testing.T) {
+	p := pacer{quickest: claimTook}
+	busy := growth{entries: 100}
+	slow := journalWork{
+		bytes: fullChunkBytes,
+		slow:  true,
+	}
+	require.Equal(t, afterPause, p.next(slowChunk, busy, slow))
+
+	// Any disk writes a small chunk quickly, so that only allows a larger one.
+	small := slowChunk
+	small.data = small.data[:smallChunkBytes]
+	require.Equal(t, nextChunk{bytes: 2 * smallChunkBytes}, p.next(small, busy, journalWork{bytes: smallChunkBytes}))
+
+	require.Equal(t, fullChunk, p.next(slowChunk, busy, journalWork{bytes: fullChunkBytes}))
+	for range trustedChunks - 1 {
+		require.Equal(t, fullChunk, p.next(slowChunk, busy, slow))
+	}
+	require.Equal(t, afterPause, p.next(slowChunk, busy, slow), "the disk has become slow")
+}
+
+func TestAJournalThatHasNotWrittenTheChunkIsNotQuick(t *testing.T) {
+	commandsOnly := journalWork{bytes: smallChunkBytes}
+	require.False(t, commandsOnly.wroteQuickly(slowChunk))
+	require.True(t, commandsOnly.wroteQuickly(storedChunk{data: bytes.Repeat([]byte("a"), fullChunkBytes)}))
+}
+
+func TestOnlyNewRoundsAboveTheBoundAreSlow(t *testing.T) {
+	stats := func(bytes uint64, counts ...uint64) raftlog.Stats {
+		s := new(raftlog.Host).Stats()
+		s.RoundBytes = bytes
+
+		// The first count is for the bucket that ends at the bound.
+		bucket := slices.Index(s.SyncLatency.Bounds, slowRound)
+		require.Positive(t, bucket, "the histogram has no such bound")
+		copy(s.SyncLatency.Counts[bucket:], counts)
+		return s
+	}
+
+	before := stats(100, 5, 5, 5)
+	require.Equal(t, journalWork{bytes: 20}, workBetween(before, stats(120, 9, 5, 5)))
+	require.True(t, workBetween(before, stats(120, 5, 6, 5)).slow)
+	require.True(t, workBetween(before, stats(120, 5, 5, 6)).slow)
 }
 
 func TestASlowClaimDoesNotHideASlowDisk(t *testing.T) {
