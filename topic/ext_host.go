@@ -64,11 +64,17 @@ func (h extHost) Env() ext.Env {
 		Propagator:  h.m.propagator,
 		Time:        h.m.time,
 		ErasureStep: h.m.erasureStep(),
-		RaftStats:   c.Host.Stats,
 	}
 }
 
 func (h extHost) Overload() *overload.Monitor { return h.m.producers.Overload() }
+
+func (h extHost) RaftStats() raftlog.Stats {
+	if h.m.cfg.Host == nil {
+		return raftlog.Stats{}
+	}
+	return h.m.cfg.Host.Stats()
+}
 
 func (h extHost) Serve(id ext.ID, newServer func(ext.Leader) ext.Server) {
 	x := &h.m.ext

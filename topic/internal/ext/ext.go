@@ -231,8 +231,6 @@ type Env struct {
 	Time *clustertime.Clock
 	// ErasureStep is how often each part erases deleted data, or 0. See package retention.
 	ErasureStep time.Duration
-	// RaftStats returns the counters of the node's raft host, which include those of its journal.
-	RaftStats func() raftlog.Stats
 }
 
 // TopicDeleted reports whether the local metadata shows that no active topic has a name.
@@ -246,6 +244,8 @@ type Host interface {
 	Env() Env
 	// Overload creates the limiters of calls that may be shed.
 	Overload() *overload.Monitor
+	// RaftStats returns the counters of the node's raft groups and its journal. A client has neither, and gets zeros.
+	RaftStats() raftlog.Stats
 	// Stop returns the stage that precedes the end of Env.Life, unless the node fails.
 	Stop() *Stop
 	// Serve registers a feature's server. newServer must not block.

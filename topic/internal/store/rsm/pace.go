@@ -150,11 +150,11 @@ func (r *Replica[R]) paceFrom(captured progress, claim time.Duration) pace {
 		quickest: claim,
 		harmless: fullChunkBytes,
 	}
-	stats := r.log.env.RaftStats()
+	stats := r.log.host.RaftStats()
 
 	return func(last storedChunk) nextChunk {
 		before := stats
-		stats = r.log.env.RaftStats()
+		stats = r.log.host.RaftStats()
 
 		// An erasure has a deadline, and waits for this snapshot.
 		if r.snapshotCallers.Load() > 0 {

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/access"
 )
 
 const (
@@ -37,18 +38,23 @@ func randomChunk() []byte {
 	return data
 }
 
+// A slowJournal has had one more slow round whenever it is asked.
+type slowJournal struct {
+	access.Broker
+	rounds uint64
+}
+
+func (j *slowJournal) RaftStats() raftlog.Stats {
+	j.rounds++
+	return raftlog.Stats{SyncLatency: raftlog.Histogram{
+		Bounds: []time.Duration{slowRound},
+		Counts: []uint64{0, j.rounds},
+	}}
+}
+
 // beginSnapshot returns the pace of a snapshot on a slow disk, during which many tiny commands have been applied.
 func beginSnapshot(r *Replica[struct{}], claim time.Duration) pace {
-	var rounds uint64
-	r.log = new(Log)
-	r.log.env.RaftStats = func() raftlog.Stats {
-		rounds++
-		return raftlog.Stats{SyncLatency: raftlog.Histogram{
-			Bounds: []time.Duration{slowRound},
-			Counts: []uint64{0, rounds},
-		}}
-	}
-
+	r.log = &Log{host: access.Topics{Broker: new(slowJournal)}}
 	r.mu.applied = 100
 	r.logBytes.Store(capturedAt + 5000)
 	return r.paceFrom(progress{bytes: capturedAt}, claim)
