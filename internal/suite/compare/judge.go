@@ -2,6 +2,7 @@ package main
 
 import (
 	"maps"
+	"math"
 	"path"
 	"slices"
 	"strings"
@@ -65,6 +66,60 @@ func worse(release, tree runs) (names []string) {
 
 	slices.Sort(names)
 	return names
+}
+
+// splitUnconfirmed separates the suspect figures that new runs confirm from those that they do not.
+func splitUnconfirmed(release, tree runs, names []string) (confirmed, unconfirmed []string) {
+	for _, name := range names {
+		if confirms(path.Base(name), release.values(name), tree.values(name)) {
+			confirmed = append(confirmed, name)
+		} else {
+			unconfirmed = append(unconfirmed, name)
+		}
+	}
+	return confirmed, unconfirmed
+}
+
+// significant is the number of standard deviations that a normal variable exceeds in one case of a hundred.
+const significant = 2.33
+
+// confirms reports whether the tree's values rank significantly worse than the release's. It is a rank-sum test that
+// allows for ties, so it also confirms a fault that shows in only a third of the runs.
+func confirms(measure string, old, current []float64) bool {
+	// Too few new values cannot overrule the first runs.
+	if min(len(old), len(current)) < minValues {
+		return true
+	}
+
+	all := slices.Concat(old, current)
+	var sum, squares float64
+	for _, v := range current {
+		sum += rank(measure, v, all)
+	}
+	for _, v := range all {
+		squares += math.Pow(rank(measure, v, all), 2)
+	}
+
+	// If the builds are alike, the tree's values are a random choice among all, and their sum has this variance.
+	variance := squares * float64(len(old)*len(current)) / float64(len(all)*(len(all)-1))
+	return sum > significant*math.Sqrt(variance)
+}
+
+// rank returns how many of all values are better than v, less how many are worse.
+func rank(measure string, v float64, all []float64) (n float64) {
+	allowed := tolerances[measure]
+
+	for _, other := range all {
+		switch {
+		case math.Abs(v-other) <= allowed.absolute+allowed.relative*min(v, other):
+			// Values within the tolerance are tied.
+		case (v < other) == (measure == "success"):
+			n++
+		default:
+			n--
+		}
+	}
+	return n
 }
 
 // someRunLacks reports whether one of the figures is missing in a run, as when it made no call in that phase.

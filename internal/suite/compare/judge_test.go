@@ -1,12 +1,16 @@
 package main
 
 import (
+	"math/rand/v2"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
 )
+
+const queueSuccess = "queue/after/success"
 
 // each returns one run for each value of a figure.
 func each(name string, values ...float64) (rs runs) {
@@ -66,6 +70,59 @@ func TestAFigureThatFewRunsHaveGetsNoVerdict(t *testing.T) {
 	judged, rare = splitRare(each(median, 10, 10, 10), tree, names)
 	assert.Equal(t, names, judged)
 	assert.Empty(t, rare)
+}
+
+func TestNewRunsTellAFaultFromChance(t *testing.T) {
+	random := rand.New(rand.NewPCG(1, 2))
+
+	// failing draws the success of a build in which some share of the runs meets a fault.
+	failing := func(share float64) func() float64 {
+		return func() float64 {
+			if random.Float64() < share {
+				return 0.4
+			}
+			return 0.6
+		}
+	}
+
+	confirmedShare := func(release, tree func() float64) float64 {
+		const trials = 4000
+		confirmed := 0
+
+		for range trials {
+			var old, current []float64
+			for range confirmingRuns {
+				old = append(old, release())
+				current = append(current, tree())
+			}
+			if confirms("success", old, current) {
+				confirmed++
+			}
+		}
+		return float64(confirmed) / trials
+	}
+
+	assert.Less(t, confirmedShare(failing(0.5), failing(0.5)), 0.02, "a coin toss on both builds")
+	assert.Less(t, confirmedShare(random.Float64, random.Float64), 0.02, "a wide spread on both builds")
+
+	assert.Equal(t, 1.0, confirmedShare(failing(0), failing(1)))
+	assert.Greater(t, confirmedShare(failing(0), failing(0.7)), 0.99)
+	assert.Greater(t, confirmedShare(failing(0), failing(0.5)), 0.9)
+	assert.Greater(t, confirmedShare(failing(0), failing(0.4)), 0.75)
+	assert.Greater(t, confirmedShare(failing(0.5), failing(1)), 0.9)
+	assert.Zero(t, confirmedShare(failing(1), failing(0)), "the tree is better")
+}
+
+func TestTooFewNewValuesDoNotClearAFigure(t *testing.T) {
+	confirmed, unconfirmed := splitUnconfirmed(each(queueSuccess, 1, 1, 1), each(queueSuccess, 1, 1), []string{queueSuccess})
+	assert.Equal(t, []string{queueSuccess}, confirmed)
+	assert.Empty(t, unconfirmed)
+}
+
+func TestOneSlowRunOfTheReleaseDoesNotClearAFigure(t *testing.T) {
+	release := append(slices.Repeat([]float64{100}, confirmingRuns-1), 5000)
+	tree := slices.Repeat([]float64{900}, confirmingRuns)
+	assert.True(t, confirms("p95-ms", release, tree))
 }
 
 func TestAChangeExcusesOnlyItsOwnFiguresSeedsAndReleases(t *testing.T) {

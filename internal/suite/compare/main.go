@@ -4,7 +4,8 @@
 // A seed fixes the service, its requests and its events, but not the order of goroutines or the election
 // timeouts, so two runs of one build differ. If a figure of the tree looks worse, the seed is repeated on both
 // builds. The figure counts as a regression only if, after five runs of each, the tree's best run is
-// still clearly worse than the release's worst. Changes that are intended are listed in intended.go.
+// still clearly worse than the release's worst, and if new runs of both builds confirm that. Changes that are
+// intended are listed in intended.go.
 package main
 
 import (
@@ -23,9 +24,22 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// maxRuns bounds the runs of one seed on each build. A figure that is a coin toss, such as whether a lease
-// survives, looks like a regression in one of 4^maxRuns seeds.
-const maxRuns = 5
+const (
+	// maxRuns bounds the first runs of one seed on each build. A figure that is a coin toss, such as whether a lease
+	// survives, looks like a regression in one of 4^maxRuns seeds.
+	maxRuns = 5
+	// confirmingRuns is how many new runs each build gets if a figure is worse in all first runs.
+	confirmingRuns = 15
+)
+
+// A verdict is the result of one seed.
+type verdict string
+
+const (
+	seedPassed      verdict = "ok"
+	seedUnconfirmed verdict = "unconfirmed" // a figure was worse in the first runs, but not clearly in the new ones
+	seedFailed      verdict = "FAIL"
+)
 
 func main() {
 	var (
@@ -69,7 +83,7 @@ func main() {
 		running errgroup.Group
 		mu      sync.Mutex
 		ran     int
-		failed  []uint64
+		results = map[verdict][]uint64{}
 	)
 	running.SetLimit(*parallel)
 
@@ -78,15 +92,13 @@ func main() {
 			if time.Since(began) > *limit {
 				return nil
 			}
-			text, passed := c.try(seed, *verbose)
+			text, result := c.try(seed, *verbose)
 
 			mu.Lock()
 			defer mu.Unlock()
 			fmt.Print(text)
 			ran++
-			if !passed {
-				failed = append(failed, seed)
-			}
+			results[result] = append(results[result], seed)
 			return nil
 		})
 	}
@@ -95,6 +107,11 @@ func main() {
 	if *cover {
 		fmt.Print(c.tree.cover.describe(changes))
 	}
+	if doubtful := results[seedUnconfirmed]; len(doubtful) > 0 {
+		fmt.Printf("seeds that looked worse at first, but were not confirmed: %v\n", doubtful)
+	}
+
+	failed := results[seedFailed]
 	fmt.Printf("%d seeds against %s, of which %d failed: %v\n", ran, *name, len(failed), failed)
 	if len(failed) > 0 {
 		os.Exit(1)
@@ -107,7 +124,7 @@ type comparison struct {
 }
 
 // try compares the builds with one seed, and describes the result.
-func (c comparison) try(seed uint64, verbose bool) (text string, passed bool) {
+func (c comparison) try(seed uint64, verbose bool) (text string, result verdict) {
 	var release, tree runs
 	var scenario string
 	var regressions, excused []string
@@ -123,7 +140,7 @@ func (c comparison) try(seed uint64, verbose bool) (text string, passed bool) {
 
 		r, err := next.run(seed, len(*results)+1)
 		if err != nil {
-			return fmt.Sprintf("seed %d: FAIL: %v\n", seed, err), false
+			return fmt.Sprintf("seed %d: FAIL: %v\n", seed, err), seedFailed
 		}
 
 		scenario = r.Scenario
@@ -138,12 +155,30 @@ func (c comparison) try(seed uint64, verbose bool) (text string, passed bool) {
 
 	regressions, rare := splitRare(release, tree, regressions)
 
-	var b strings.Builder
-	verdict := "ok"
+	// The first runs selected these figures, so only new ones can judge them.
+	var unconfirmed []string
 	if len(regressions) > 0 {
-		verdict = "FAIL"
+		newRelease, newTree, err := c.repeat(seed, max(len(release), len(tree)))
+		if err != nil {
+			return fmt.Sprintf("seed %d: FAIL: %v\n", seed, err), seedFailed
+		}
+
+		regressions, unconfirmed = splitUnconfirmed(newRelease, newTree, regressions)
+		release = append(release, newRelease...)
+		tree = append(tree, newTree...)
 	}
-	fmt.Fprintf(&b, "seed %d: %s after %d runs: %s\n", seed, verdict, len(release)+len(tree), scenario)
+
+	switch {
+	case len(regressions) > 0:
+		result = seedFailed
+	case len(unconfirmed) > 0:
+		result = seedUnconfirmed
+	default:
+		result = seedPassed
+	}
+
+	var b strings.Builder
+	fmt.Fprintf(&b, "seed %d: %s after %d runs: %s\n", seed, result, len(release)+len(tree), scenario)
 
 	for _, name := range slices.Sorted(maps.Keys(namesOf(release, tree))) {
 		mark := ""
@@ -154,10 +189,30 @@ func (c comparison) try(seed uint64, verbose bool) (text string, passed bool) {
 			mark = "intended"
 		case slices.Contains(rare, name):
 			mark = "too few"
+		case slices.Contains(unconfirmed, name):
+			mark = "unconfirmed"
 		case !verbose:
 			continue
 		}
-		fmt.Fprintf(&b, "  %-8s %-36s release %.4g, tree %.4g\n", mark, name, release.values(name), tree.values(name))
+		fmt.Fprintf(&b, "  %-11s %-36s release %.4g, tree %.4g\n", mark, name, release.values(name), tree.values(name))
 	}
-	return b.String(), len(regressions) == 0
+	return b.String(), result
+}
+
+// repeat makes the confirming runs of a seed. Their numbers follow last, so that no kept report of a first run is reused.
+func (c comparison) repeat(seed uint64, last int) (release, tree runs, _ error) {
+	for n := last + 1; n <= last+confirmingRuns; n++ {
+		old, err := c.release.run(seed, n)
+		if err != nil {
+			return nil, nil, err
+		}
+		release = append(release, old.Figures)
+
+		current, err := c.tree.run(seed, n)
+		if err != nil {
+			return nil, nil, err
+		}
+		tree = append(tree, current.Figures)
+	}
+	return release, tree, nil
 }
