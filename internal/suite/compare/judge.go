@@ -80,14 +80,18 @@ func splitUnconfirmed(release, tree runs, names []string) (confirmed, unconfirme
 	return confirmed, unconfirmed
 }
 
-// significant is the number of standard deviations that a normal variable exceeds in one case of a hundred.
-const significant = 2.33
+const (
+	// significant is the number of standard deviations that a normal variable exceeds in one case of a hundred.
+	significant = 2.33
+	// minNewValues is how many new values each build needs. With fewer, even the largest difference may not be significant.
+	minNewValues = 5
+)
 
 // confirms reports whether the tree's values rank significantly worse than the release's. It is a rank-sum test that
 // allows for ties, so it also confirms a fault that shows in only a third of the runs.
 func confirms(measure string, old, current []float64) bool {
 	// Too few new values cannot overrule the first runs.
-	if min(len(old), len(current)) < minValues {
+	if min(len(old), len(current)) < minNewValues {
 		return true
 	}
 

@@ -114,9 +114,15 @@ func TestNewRunsTellAFaultFromChance(t *testing.T) {
 }
 
 func TestTooFewNewValuesDoNotClearAFigure(t *testing.T) {
-	confirmed, unconfirmed := splitUnconfirmed(each(queueSuccess, 1, 1, 1), each(queueSuccess, 1, 1), []string{queueSuccess})
-	assert.Equal(t, []string{queueSuccess}, confirmed)
-	assert.Empty(t, unconfirmed)
+	// The tree is worse in each value, so no number of values may clear it.
+	release := []float64{1, 0.9, 0.8, 0.7, 0.6, 0.5}
+	tree := []float64{0, 0.08, 0.16, 0.24, 0.32, 0.4}
+
+	for old := range len(release) + 1 {
+		for current := range len(tree) + 1 {
+			assert.True(t, confirms("success", release[:old], tree[:current]), "%d against %d values", old, current)
+		}
+	}
 }
 
 func TestOneSlowRunOfTheReleaseDoesNotClearAFigure(t *testing.T) {
