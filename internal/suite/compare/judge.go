@@ -88,7 +88,7 @@ const (
 )
 
 // confirms reports whether the tree's values rank significantly worse than the release's. It is a rank-sum test that
-// allows for ties, so it also confirms a fault that shows in only a third of the runs.
+// allows for ties, so five worse values of 15 are enough if the release's values are all alike.
 func confirms(measure string, old, current []float64) bool {
 	// Too few new values cannot overrule the first runs.
 	if min(len(old), len(current)) < minNewValues {
