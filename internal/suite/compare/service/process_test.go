@@ -130,30 +130,38 @@ func (c *cluster) offerLoad() (stop func()) {
 		})
 	}
 
+	if c.aged {
+		c.running.Go(func() { c.churn(offering) })
+	}
+
 	return func() {
 		cancel()
 		c.ledger.enter(uncounted)
 	}
 }
 
-// request acts as a load balancer, which tries the machines in turn for one that is ready.
 func (c *cluster) request(w workload, first int) {
 	c.ledger.call(w.feature, func(id int) error {
 		ctx, cancel := c.requestContext(w)
 		defer cancel()
 
-		for i := range c.machines {
-			p := c.process(c.machines[(first+i)%len(c.machines)])
-			select {
-			case <-p.opened:
-				if p.serves() {
-					return p.handlers[w.feature](ctx, id)
-				}
-			default:
-			}
-		}
-		return errors.New("no process is ready")
+		return c.balance(first, func(p *process) error { return p.handlers[w.feature](ctx, id) })
 	})
+}
+
+// balance acts as a load balancer, which tries the machines in turn for one that is ready.
+func (c *cluster) balance(first int, serve func(*process) error) error {
+	for i := range c.machines {
+		p := c.process(c.machines[(first+i)%len(c.machines)])
+		select {
+		case <-p.opened:
+			if p.serves() {
+				return serve(p)
+			}
+		default:
+		}
+	}
+	return errors.New("no process is ready")
 }
 
 func (c *cluster) requestContext(w workload) (context.Context, context.CancelFunc) {
