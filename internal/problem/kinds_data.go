@@ -60,6 +60,12 @@ var (
 			"Give all members the same `-erase-within`. " +
 			"The old data of a state machine is erased only while a member has that state machine open.",
 	}
+	VerificationOverdue = &Kind{
+		Code:  "verification_overdue",
+		Title: "Node {node} does not finish checking its logs for corruption",
+		Advice: "Raise `VerifyBytesPerSecond` above the rate at which the node is written, and restart the node. " +
+			"If the rate is already higher, check the disk.",
+	}
 	DataQuarantined = &Kind{
 		Code:  "data_quarantined",
 		Title: "Node {node} has data in quarantine that needs a decision",

@@ -48,6 +48,7 @@ var drills = slices.Concat(
 	storeDrills,
 	housekeepingDrills,
 	erasureDrills,
+	verificationDrills,
 	deliveryDrills,
 	restoredDrills,
 	rulesDrills,

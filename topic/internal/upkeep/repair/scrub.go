@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/local"
@@ -33,6 +34,7 @@ type scrubber struct {
 	round   []*local.Replica  // still to be verified in this round
 	r       *local.Replica    // being verified
 	v       *storage.Verifier // of r
+	turn    turn              // of r
 	newest  *newestAudit      // of r, once v has reached the end
 	began   time.Time         // of this round, perhaps in an earlier process
 	due     time.Time         // of the next round
@@ -41,6 +43,7 @@ type scrubber struct {
 	batch   int               // logs started since the last rest
 	pace    *clock.Pacer
 	pending map[*local.Replica]*pendingRepair
+	overdue *problem.Tracker
 
 	slowUntil map[raftlog.NodeID]time.Time // see slowNodePause
 
@@ -94,7 +97,10 @@ func (rp *Repairer) Scrub(interval time.Duration, bytesPerSecond int64) {
 		every:    interval,
 		pending:  map[*local.Replica]*pendingRepair{},
 		pace:     &clock.Pacer{Rate: bytesPerSecond},
+		overdue:  rp.Env.Problems.TrackBy(problem.Rule{Hung: problem.VerificationOverdue}),
 	}
+	defer s.overdue.End()
+
 	s.began = s.loadRound()
 	s.due = s.Env.Clock.Now().Add(firstRound)
 
@@ -267,6 +273,7 @@ func (s *scrubber) verify() time.Duration {
 		return wait
 	}
 	if s.v == nil && !s.pick(now) {
+		s.overdue.End()
 		return max(s.due.Sub(now), time.Millisecond)
 	}
 
@@ -283,6 +290,10 @@ func (s *scrubber) read() int {
 	n, err := s.v.Step(scrubStep)
 	s.Verified.Add(uint64(n))
 	s.r.Scrubbed.Store(uint64(s.v.Segment()))
+	s.noteDistance()
+
+	// A log that grows faster than it is verified has no end. Its newer entries wait for the next round.
+	atEnd := n == 0 || s.v.Next() > s.turn.until
 
 	var damage *storage.DamageError
 	switch {
@@ -291,10 +302,10 @@ func (s *scrubber) read() int {
 		if !s.v.Skip() {
 			s.v = nil
 		}
-	case err == nil && n == 0 && !s.r.IsMetadata():
+	case err == nil && atEnd && !s.r.IsMetadata():
 		s.checkSnapshot(s.r)
 		s.newest = s.beginNewest(s.r, s.v)
-	case err != nil || n == 0:
+	case err != nil || atEnd:
 		s.v = nil
 	}
 	return int(n)
@@ -302,6 +313,8 @@ func (s *scrubber) read() int {
 
 // compare takes the next step in comparing the current log with other replicas, and returns the bytes read.
 func (s *scrubber) compare() int {
+	s.postponeOverdue() // the entries to compare are fixed, so each step is progress
+
 	r := s.r
 	if !s.newest.done() {
 		return s.compareRange(r, s.newest)
@@ -340,6 +353,8 @@ func (s *scrubber) pick(now time.Time) bool {
 		s.round = s.round[1:]
 		if s.has(s.r) {
 			s.v = s.verifier(s.r, storage.Index(s.r.Scrubbed.Load()))
+			s.turn = beginTurn(s.r)
+			s.postponeOverdue()
 			s.batch++
 			return true
 		}
