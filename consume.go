@@ -32,8 +32,8 @@ type (
 
 // FromStart starts at the oldest retained record. In a partition that has lost records before, a topic
 // reader or consumer only logs a warning if records that are older than itself expire unread. After a
-// restart from a later cursor or commit, and on a compacted topic after the first fetch, any gap is an
-// [*OutOfRangeError]. On a busy topic, use [FromTime] or set SkipRemoved to avoid that error.
+// restart from a later cursor, and on a compacted topic after the first fetch, any gap is an
+// [*OutOfRangeError]. Use [FromTime] or set SkipRemoved to avoid that error.
 func FromStart() Start { return topic.FromStart() }
 
 // FromOffset starts at offset o.

@@ -20,7 +20,12 @@ type SlotState struct {
 	Grant    uint64 // see Positions.Grants
 	// Next is the first record that the group has not finished. Unlike its offset, it is never negative.
 	Next storage.Offset
+	// Limit is the offset below which the group goes on if records are removed, or 0.
+	Limit storage.Offset `json:",omitempty"`
 }
+
+// needed returns the first record whose removal stops the group.
+func (s SlotState) needed() storage.Offset { return max(s.Next, s.Limit) }
 
 func (p *pass) observeGroups(active map[storage.Incarnation]*metastore.Topic) {
 	for _, coordinator := range p.partitions {
@@ -55,6 +60,10 @@ func (p *pass) observeSlots(g *ConsumerGroup, t *metastore.Topic, positions Posi
 		if i < len(positions.Grants) {
 			slot.Grant = positions.Grants[i]
 		}
+		// A group that has read part of a compacted topic needs the tombstones, however old they are.
+		if i < len(positions.Limits) && (offset < 0 || !t.HasGaps()) {
+			slot.Limit = positions.Limits[i]
+		}
 		if offset < 0 {
 			slot.Next = log.Start
 			if continued && g.Members == 0 && needsAll {
@@ -88,7 +97,7 @@ func (h *History) followSlot(slot SlotState, g *ConsumerGroup, log *Leader, now 
 	}
 
 	// A Kafka client that commits nothing looks the same as a paused one, so only a loss counts.
-	h.setDue((g.Members == 0 || g.Kafka) && slot.Next < log.Start, now)
+	h.setDue((g.Members == 0 || g.Kafka) && slot.needed() < log.Start, now)
 }
 
 // judgeSlot lists the problem of a group in a partition whose log begins at start.

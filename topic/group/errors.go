@@ -32,6 +32,10 @@ var (
 	errClosed = raftlog.Retry(topic.ErrClosed)
 )
 
+// outOfRangeAdvice follows the text of a consumer's *topic.OutOfRangeError, which every start would get again.
+const outOfRangeAdvice = "to go on without the removed records, set ConsumerConfig.SkipRemoved, call SeekGroup with FromStart, " +
+	"or run `stele group seek -group {group} -topic {topic} -partition {partition} -to start`"
+
 // A RecordError reports the record for which a handler of Run or Transform failed,
 // panicked or timed out. The record is not committed, and will be delivered again.
 type RecordError struct {

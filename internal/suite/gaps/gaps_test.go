@@ -51,28 +51,33 @@ type world struct {
 }
 
 func TestEveryRecordArrivesOrTheUserIsTold(t *testing.T) {
-	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {
+	runSeeds(t, *seeds, ways, func(w *world) { w.judge(w.play()) })
+}
+
+// runSeeds calls test with the worlds of n seeds, which take the ways in turn.
+func runSeeds(t *testing.T, n int, ways []way, test func(*world)) {
+	for seed := *firstSeed; seed < *firstSeed+n; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			virtual.Test(t, func(t *testing.T) {
-				w := newWorld(t, seed)
+				w := newWorld(t, seed, ways[seed%len(ways)])
 				defer func() {
 					if t.Failed() {
 						t.Log(strings.Join(w.story, "\n"))
 					}
 				}()
 
-				w.judge(w.play())
+				test(w)
 			})
 		})
 	}
 }
 
-func newWorld(t *testing.T, seed int) *world {
+func newWorld(t *testing.T, seed int, way way) *world {
 	w := &world{
 		rand: rand.New(rand.NewPCG(uint64(seed), 0)),
-		way:  ways[seed%len(ways)],
+		way:  way,
 	}
-	w.compacted = !w.way.holds && w.chance(3)
+	w.compacted = !way.holds && !way.firstPass && w.chance(3)
 	w.canRecover = !w.compacted && w.chance(6)
 
 	nodes := 1
@@ -237,14 +242,17 @@ func (w *world) remove(p int) {
 	case w.chance(3):
 		retain(stele.Retention{Age: time.Second})
 	default:
-		before := stele.Offset(w.rand.IntN(len(w.log[p]) + 1))
-		err := node.DeleteRecords(w.Ctx, stele.TopicPartition{Topic: input, Partition: uint32(p)}, before)
-		w.note("delete partition %d before %d: %v", p, before, err)
-		if !errors.Is(err, stele.ErrRecordsHeld) {
-			require.NoError(w, err)
-		}
-		virtual.Sleep(time.Second) // for the followers
+		w.deleteRecords(p, stele.Offset(w.rand.IntN(len(w.log[p])+1)))
 	}
+}
+
+func (w *world) deleteRecords(p int, before stele.Offset) {
+	err := w.Current().DeleteRecords(w.Ctx, stele.TopicPartition{Topic: input, Partition: uint32(p)}, before)
+	w.note("delete partition %d before %d: %v", p, before, err)
+	if !errors.Is(err, stele.ErrRecordsHeld) {
+		require.NoError(w, err)
+	}
+	virtual.Sleep(time.Second) // for the followers
 }
 
 func (w *world) expireTombstones() {
