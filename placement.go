@@ -52,6 +52,7 @@ var (
 // A move is stuck after 30 s without progress, or within seconds if its destination is unreachable or
 // draining or its partition loses its majority. It is canceled after 2 min, unless it only removes a
 // replica or the partition has no majority. A canceled move that MoveReplica started is not repeated.
+// If the partition needs the copy and no other node could take it, the move waits 15 min for a dead destination.
 // Disposable nodes cannot wait that long, so any move is canceled at once in these cases:
 //
 //   - Its destination is disposable and marked dead.

@@ -188,7 +188,8 @@
 // is detached. Its files are left intact.
 //
 // A move is canceled if its destination drains or has been dead for two minutes, or if the
-// topic is deleted. The replicas of a dead node stay assigned to it for Config.RebuildAfter.
+// topic is deleted. A copy that the partition needs, and that no other node could take, waits for 15
+// minutes instead. The replicas of a dead node stay assigned to it for Config.RebuildAfter.
 // A move that delays the replacement of a disposable node is canceled at once.
 //
 // A partition's first replica is its preferred leader. The preferred leader gets the leadership

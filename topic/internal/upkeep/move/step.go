@@ -51,7 +51,7 @@ type destination uint8
 
 const (
 	destinationAlive   destination = iota
-	destinationDead                // dead for less than lostAfter
+	destinationDead                // dead for less than lostAfter, or awaited; see awaitsDestination
 	destinationLost                // dead for lostAfter
 	destinationLeaving             // draining, or not a member
 	destinationStuck               // alive, but the move has been stuck for lostAfter
