@@ -98,7 +98,7 @@ func (e *engine) rewriteIfDue(env ext.Env, late *problem.Tracker) error {
 		return err
 	}
 	for from := []byte{}; from != nil && bytes.Compare(from, last) <= 0; {
-		if from, err = pebbledb.Query(e.guard, func() ([]byte, error) { return e.rewrite(env, from) }); err != nil {
+		if from, err = pebbledb.Query(e.guard, func() ([]byte, error) { return e.rewrite(env.Life, from) }); err != nil {
 			return err
 		}
 	}
@@ -159,7 +159,7 @@ func (e *engine) setRewritten(t time.Time) error {
 }
 
 // rewrite compacts the next tables with keys from the given one on, and returns where to go on, or nil.
-func (e *engine) rewrite(env ext.Env, from []byte) (next []byte, _ error) {
+func (e *engine) rewrite(ctx context.Context, from []byte) (next []byte, _ error) {
 	levels, err := e.pebble.SSTables()
 	if err != nil {
 		return nil, err
@@ -180,7 +180,7 @@ func (e *engine) rewrite(env ext.Env, from []byte) (next []byte, _ error) {
 			return nil, err
 		}
 	}
-	return end, e.pebble.Compact(env.Life, from, end, false)
+	return end, e.pebble.Compact(ctx, from, end, false)
 }
 
 // nextTables chooses about rewriteBytes of the tables that have keys from the given one on. It returns their first

@@ -1,0 +1,132 @@
+package pebblestore
+
+import (
+	"bytes"
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/pebbledb"
+)
+
+// A deleted value stays on disk until a compaction brings it together with its tombstone. Only writes make Pebble
+// compact, so a store that was emptied and is then hardly written would keep its size for weeks. When a wave of
+// deletions has ended, the database therefore rewrites each range of keys that is mostly deleted.
+//
+// The share of deleted keys alone is no reason to rewrite. A store whose keys expire at a steady rate is mostly
+// deleted keys at all times, and its own writes start the compactions that it needs.
+
+const (
+	// reclaimInterval is the interval in which deletions are counted.
+	reclaimInterval = 10 * time.Minute
+	// waveRatio is the factor by which the deletions per interval must fall for a wave to have ended.
+	waveRatio = 10
+	// worthReclaiming is the least size of a range that is rewritten, in bytes on disk.
+	worthReclaiming = 4 << 20
+)
+
+// A wave describes the deletions since disk space was last reclaimed.
+type wave struct {
+	peak  uint64 // the most in one interval
+	total uint64 // in all intervals; the memtable may still have them
+}
+
+// add accounts for the deletions of an interval, and reports whether the wave has ended.
+func (w *wave) add(deletions uint64) (ended bool) {
+	w.peak = max(w.peak, deletions)
+	w.total += deletions
+	return deletions*waveRatio < w.peak
+}
+
+// reclaimAfterWaves frees the disk space of each wave of deletions. It returns when the database closes.
+func (e *engine) reclaimAfterWaves() {
+	var w wave
+	for first := true; clock.Sleep(e.lifetime, reclaimInterval, nil) == nil; first = false {
+		// A restart may have interrupted a wave. The tables have its tombstones, but not their times, so they count
+		// as the work of waveRatio intervals. Pebble has loaded the tables' statistics by now.
+		if first {
+			w.peak = (e.tombstones() + waveRatio - 1) / waveRatio
+		}
+		if !w.add(e.deletions.Swap(0)) {
+			continue
+		}
+
+		// After an error, the next interval tries again. The guard counts failed compactions, and the node reports
+		// a disk that is too full.
+		recent := w.total
+		if e.guard.Run(func() error { return e.reclaim(recent) }) == nil {
+			w = wave{}
+		}
+	}
+}
+
+// tombstones returns the number of deletions in the tables, or 0 if the database has failed or closed.
+func (e *engine) tombstones() uint64 {
+	count, _ := pebbledb.Query(e.guard, func() (count uint64, _ error) {
+		levels, err := e.pebble.SSTables()
+		for _, t := range slices.Concat(levels...) {
+			count += t.TableStats.NumDeletions
+		}
+		return count, err
+	})
+	return count
+}
+
+// reclaim rewrites the ranges that are mostly deleted. The memtable has at most recent deletions.
+// It must be called through e.guard.
+func (e *engine) reclaim(recent uint64) error {
+	// Higher keys are newer than the wave, and the loop would never end if it followed them.
+	last, err := e.lastInTables()
+	for from := []byte{}; err == nil && from != nil && bytes.Compare(from, last) <= 0; {
+		from, err = e.reclaimNext(from, recent)
+	}
+	return err
+}
+
+// reclaimNext is like rewrite, but leaves the range alone unless rewriting frees more bytes than it writes.
+func (e *engine) reclaimNext(from []byte, recent uint64) (next []byte, _ error) {
+	levels, err := e.pebble.SSTables()
+	if err != nil {
+		return nil, err
+	}
+	tables := slices.Concat(levels...)
+	_, end, _ := nextTables(tables, from)
+	if end == nil {
+		return nil, nil
+	}
+
+	// The estimate spares a large database the scan below after each small wave.
+	size, err := e.pebble.EstimateDiskUsage(from, end)
+	if err != nil || size < worthReclaiming || deletedBytes(overlapping(tables, from, end), recent) < size/4 {
+		return end, err
+	}
+
+	live := uint64(0)
+	r := Reader{from: e.pebble}
+	r.scanStored(from, end, func(key, value []byte) bool {
+		live += uint64(len(key) + len(value))
+		return live < size/2 && e.lifetime.Err() == nil
+	})
+	if err := cmp.Or(r.err, e.lifetime.Err()); err != nil || live >= size/2 {
+		return end, err
+	}
+
+	return e.rewrite(e.lifetime, from)
+}
+
+// deletedBytes estimates generously how many bytes of some tables are deleted, by their own tombstones and by
+// a number of others. It assumes that each has hit the table with the largest entries.
+func deletedBytes(tables []pebble.SSTableInfo, others uint64) uint64 {
+	tombstones := others
+	entryBytes := uint64(0)
+	for _, t := range tables {
+		tombstones += t.TableStats.NumDeletions
+		if entries := t.TableStats.NumEntries; entries > 0 { // 0 until Pebble has loaded the statistics
+			entryBytes = max(entryBytes, t.Size/entries)
+		}
+	}
+	return tombstones * entryBytes
+}

@@ -1,0 +1,119 @@
+package pebblestore
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/virtual"
+)
+
+const (
+	waveKeys       = 600
+	waveValueBytes = 10 << 10
+)
+
+// withFullStore calls test with a store whose tables have waveKeys values that cannot be compressed.
+func withFullStore(t *testing.T, test func(n node, db *fixture)) {
+	virtual.Test(t, func(t *testing.T) {
+		n := node{t, simfs.New(1), NewMemory(512 << 20)}
+		db := n.open("a")
+		defer func() { require.NoError(t, db.Close()) }()
+
+		// While the values are in level 0, a flush of their tombstones makes Pebble itself compact them.
+		db.setRandom(0, waveKeys)
+		require.NoError(t, db.engine.guard.Run(func() error {
+			return db.engine.pebble.Compact(t.Context(), db.prefix, PrefixEnd(db.prefix), false)
+		}))
+		synctest.Wait()
+		require.Greater(t, n.diskBytes(), waveKeys*waveValueBytes)
+		test(n, &db)
+	})
+}
+
+func (f fixture) setRandom(first, n int) {
+	random := rand.NewChaCha8([32]byte{byte(first), byte(first >> 8)})
+	require.NoError(f.t, f.Write(func(w Writer) {
+		for _, key := range numbered("k", first, n) {
+			value := make([]byte, waveValueBytes)
+			_, _ = random.Read(value) // never fails
+			w.Set([]byte(key), value)
+		}
+	}))
+	f.commit()
+}
+
+func (f fixture) deleteNumbered(first, n int) {
+	require.NoError(f.t, f.Write(func(w Writer) {
+		for _, key := range numbered("k", first, n) {
+			w.Delete([]byte(key))
+		}
+	}))
+	f.commit()
+}
+
+func (n node) bytesWritten() int64 { return n.fs.Counts("/").BytesWritten }
+
+func TestAWaveOfDeletionsFreesItsDiskSpace(t *testing.T) {
+	for _, restart := range []bool{false, true} {
+		t.Run(fmt.Sprint("restart=", restart), func(t *testing.T) {
+			withFullStore(t, func(n node, db *fixture) {
+				db.deleteNumbered(1, waveKeys-1)
+				want := db.mustContent()
+				if restart {
+					require.NoError(t, db.closeWithNode())
+					*db = n.open("a")
+				}
+
+				virtual.Sleep(30 * time.Minute)
+				require.Less(t, n.diskBytes(), 1<<20)
+				require.Equal(t, want, db.mustContent())
+			})
+		})
+	}
+}
+
+func TestAStoreThatIsMostlyLiveIsNotRewritten(t *testing.T) {
+	withFullStore(t, func(n node, db *fixture) {
+		written := n.bytesWritten()
+		db.deleteNumbered(0, waveKeys*2/5)
+
+		virtual.Sleep(30 * time.Minute)
+		require.Equal(t, written, n.bytesWritten())
+	})
+}
+
+func TestSteadyDeletionsStartNoRewriteUntilTheyEnd(t *testing.T) {
+	withFullStore(t, func(n node, db *fixture) {
+		const perMinute = 10
+		written := n.bytesWritten()
+		for first := 0; first < waveKeys; first += perMinute {
+			db.deleteNumbered(first, perMinute)
+			virtual.Sleep(time.Minute)
+		}
+		require.Equal(t, written, n.bytesWritten())
+
+		virtual.Sleep(30 * time.Minute)
+		require.Less(t, n.diskBytes(), 1<<20)
+	})
+}
+
+func TestReclaimingWaitsForFreeDiskSpace(t *testing.T) {
+	withFullStore(t, func(n node, db *fixture) {
+		written := n.bytesWritten()
+		db.deleteNumbered(1, waveKeys-1)
+		n.fs.SetSize(waveKeys * waveValueBytes * 3 / 2)
+		virtual.Sleep(30 * time.Minute)
+		require.NoError(t, db.engine.guard.Err())
+		require.Equal(t, written, n.bytesWritten())
+
+		n.fs.SetSize(0)
+		virtual.Sleep(15 * time.Minute)
+		require.Less(t, n.diskBytes(), 1<<20)
+	})
+}
