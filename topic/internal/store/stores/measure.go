@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/store/rsm"
 )
 
 // The Service implements ext.StoreMeter, so that moves can allow for a store's size and loading time.
@@ -25,8 +26,12 @@ func (s *Service) DiskBytes(topic storage.Incarnation) int64 {
 	if c == nil {
 		return 0
 	}
+	return c.store.DiskBytes()
+}
 
-	if db, ok := c.store.Store.(interface{ DiskBytes() int64 }); ok { // others are in memory
+// DiskBytes implements rsm.DiskUser.
+func (r *recorder) DiskBytes() int64 {
+	if db, ok := r.Store.(rsm.DiskUser); ok { // others are in memory
 		return db.DiskBytes()
 	}
 	return 0
