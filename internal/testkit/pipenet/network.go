@@ -66,7 +66,7 @@ func (n *Network) dial(ctx context.Context, from *machine, address string) (net.
 	if v, ok := n.listeners.Load(address); ok {
 		l := v.(*listener)
 		to := n.machine(address)
-		mine, theirs := pipe(route{&from.up, &to.down}, route{&to.up, &from.down})
+		mine, theirs := pipe(from.routeTo(to), to.routeTo(from))
 		select {
 		case l.conns <- accepted{theirs}:
 			return mine, nil

@@ -25,9 +25,11 @@ type half struct {
 	mu      sync.Mutex
 	changed sync.Cond
 	buf     []byte
-	arrived int  // the bytes of buf that can be read; the others are still travelling
-	ended   bool // the writer has closed
-	dead    bool // the reader has closed
+	arrived int       // the bytes of buf that can be read; the others are still travelling
+	ended   bool      // the writer has closed
+	dead    bool      // the reader has closed
+	severed bool      // a packet has met a black hole
+	last    time.Time // when the latest packet arrives
 }
 
 func newHalf(r route) *half {
@@ -49,7 +51,7 @@ func (c *bufferedConn) Read(b []byte) (int, error) {
 	h := c.in
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for h.arrived == 0 && (!h.ended || len(h.buf) > 0) && !h.dead {
+	for h.arrived == 0 && (!h.ended || h.severed || len(h.buf) > 0) && !h.dead {
 		h.changed.Wait()
 	}
 	switch {
@@ -65,7 +67,7 @@ func (c *bufferedConn) Read(b []byte) (int, error) {
 }
 
 func (c *bufferedConn) Write(b []byte) (n int, _ error) {
-	for packet := range slices.Chunk(b, packetBytes) {
+	for packet := range slices.Chunk(b, c.out.route.packetBytes()) {
 		if err := c.out.send(packet); err != nil {
 			return n, err
 		}
@@ -76,13 +78,23 @@ func (c *bufferedConn) Write(b []byte) (n int, _ error) {
 
 func (h *half) send(packet []byte) error {
 	size := len(packet)
-	delay := h.route.send(size)
+	delay, arrives := h.route.send(size)
 
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.ended || h.dead {
 		return net.ErrClosed
 	}
+
+	h.severed = h.severed || !arrives
+	if h.severed {
+		return nil
+	}
+
+	// A packet cannot be read before those ahead of it.
+	now := time.Now()
+	delay = max(delay, h.last.Sub(now))
+	h.last = now.Add(delay)
 
 	h.buf = append(h.buf, packet...)
 	if delay > 0 {
