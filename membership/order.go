@@ -165,9 +165,7 @@ func (o *Orders) callLeader(ctx context.Context, order []byte) (OrderAnswer, err
 			break
 		}
 
-		allowed, release := netaddr.AllowCall(ctx, o.Timeout)
-		b, err := o.callNode(allowed, to, MethodOrder, order)
-		release()
+		b, err := o.callNode(netaddr.AllowCall(ctx, o.Timeout), to, MethodOrder, order)
 		if err != nil {
 			return OrderAnswer{}, fmt.Errorf("membership: request to the leader, node %d: %w", to, err)
 		}

@@ -193,11 +193,10 @@ func (m *mirror) poll(ctx context.Context, q mirrorRequest, timeout time.Duratio
 	source := m.mu.source
 	m.mu.Unlock()
 
-	bounded, cancel := clock.CancelAfter(ctx, timeout)
+	bounded, cancel := netaddr.CancelStalledRead(ctx, timeout)
 	defer cancel()
 	defer context.AfterFunc(m.s.lifetime, cancel)()
-	bounded, release := netaddr.AllowCall(bounded, timeout)
-	defer release()
+	bounded = netaddr.AllowCall(bounded, timeout)
 
 	q.since = m.s.machine.applied().Index
 	u, err := m.s.fetchUpdate(bounded, source, q)

@@ -276,8 +276,7 @@ func (s *Store) attempt(ctx context.Context, data []byte, hint raftlog.NodeID, r
 	defer watching.Wait()
 	defer end(nil)
 
-	allowed, release := netaddr.AllowCall(ctx, s.config.ProposeTimeout)
-	defer release()
+	allowed := netaddr.AllowCall(ctx, s.config.ProposeTimeout)
 	response, err := s.config.Caller.Call(allowed, node, MethodPropose, data)
 	if err != nil {
 		return failedResponse(fmt.Errorf("metastore: propose at %s: %w", s.nameOf(node), withCause(ctx, err)))

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -17,14 +16,14 @@ import (
 )
 
 // call sends a request to another node and returns the undecoded response. It times out after
-// CallTimeout plus extra.
+// CallTimeout plus extra without progress.
 func (m *Manager) call(ctx context.Context, to storage.NodeID, method string, req []byte, extra time.Duration) ([]byte, error) {
 	if err := m.cfg.limit().CheckRequest(len(req)); err != nil {
 		return nil, err
 	}
 
 	timeout := m.cfg.CallTimeout + extra
-	ctx, cancel := clock.CancelAfter(ctx, timeout)
+	ctx, cancel := netaddr.CancelStalled(ctx, timeout)
 	defer cancel()
 
 	var response []byte
@@ -54,11 +53,9 @@ func (m *Manager) pollExtra(wait time.Duration) time.Duration {
 	return min(wait, max(2*m.cfg.FetchWait-m.cfg.CallTimeout, 0))
 }
 
-// send passes a request to the network. ctx must end within timeout.
+// send passes a request to the network. ctx must end after timeout without progress.
 func (m *Manager) send(ctx context.Context, to storage.NodeID, method string, req []byte, timeout time.Duration) ([]byte, error) {
-	ctx, release := netaddr.AllowCall(ctx, timeout)
-	defer release()
-	return m.cfg.Caller.Call(ctx, to, method, req)
+	return m.cfg.Caller.Call(netaddr.AllowCall(ctx, timeout), to, method, req)
 }
 
 // sendAndListen is like send. If ctx times out, it returns, but the call goes on for as long as the node is avoided.

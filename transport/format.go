@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"time"
 
 	"github.com/stelelog/stele/internal/codec"
@@ -36,7 +37,10 @@ import (
 //	 8 data     up to 64 KiB of a stream
 //	 9 end      empty; the sender has no more data
 //	10 finish   outcome of the stream's handler
-//	11 ping     empty; keep-alive
+//	11 ping     empty for keep-alive, or a receipt: bytes per second u32
+//
+// A receipt says that more of a slow frame has arrived, and at what rate; see tcp_progress.go.
+// Releases up to 0.11.0 send none, and ignore the payload of a ping.
 //
 // An outcome is a status u8 (0 done, 1 handler error, 2 not executed), a code u8 + B, and a
 // message that fills the rest of the payload. "u8 + B" is a length byte followed by that many
@@ -176,6 +180,21 @@ func skipRequest(r *bufio.Reader, n int) (id uint64, err error) {
 	return binary.LittleEndian.Uint64(h[frameHeaderSize:]), nil
 }
 
+// peekResponseID returns the call ID of the next frame, or 0 if that is no response. It leaves
+// errors to readFrame, which also verifies the checksum.
+func peekResponseID(r *bufio.Reader) uint64 {
+	h, err := r.Peek(frameHeaderSize)
+	if err != nil || frameKind(h[4]) != frameResponse || binary.LittleEndian.Uint32(h) < 8 {
+		return 0
+	}
+
+	h, err = r.Peek(frameHeaderSize + 8)
+	if err != nil {
+		return 0
+	}
+	return binary.LittleEndian.Uint64(h[frameHeaderSize:])
+}
+
 // readPayload reads n bytes. It allocates at most 1 MiB up front and then at most four times
 // what has arrived, so a corrupt length cannot exhaust memory.
 func readPayload(r io.Reader, n int) ([]byte, error) {
@@ -245,6 +264,21 @@ func decodeID(b []byte) (id uint64, rest []byte, err error) {
 	id = d.Fixed64()
 	rest = d.Rest()
 	return id, rest, d.End()
+}
+
+const receiptSize = 4
+
+func appendReceipt(dst []byte, bytesPerSecond int) []byte {
+	return binary.LittleEndian.AppendUint32(dst, uint32(min(bytesPerSecond, math.MaxInt32)))
+}
+
+// decodeReceipt reports whether the payload of a ping is a receipt. Any other payload is a keep-alive.
+func decodeReceipt(b []byte) (bytesPerSecond int, ok bool) {
+	if len(b) != receiptSize {
+		return 0, false
+	}
+	rate := binary.LittleEndian.Uint32(b)
+	return int(rate), rate <= math.MaxInt32
 }
 
 type outcomeStatus uint8

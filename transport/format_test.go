@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"bufio"
 	"bytes"
 	"context"
 	"encoding/hex"
@@ -55,6 +56,7 @@ func samples() []struct {
 		{"end", appendFrame(nil, frameEnd, nil, nil)},
 		{"finish", appendFrame(nil, frameFinish, appendOutcome(nil, outcome{}), nil)},
 		{"ping", appendFrame(nil, framePing, nil, nil)},
+		{"receipt", appendFrame(nil, framePing, nil, appendReceipt(nil, 32_000))},
 	}
 }
 
@@ -192,6 +194,12 @@ func FuzzFrame(f *testing.F) {
 		require.NoError(t, err)
 		require.Equal(t, kind, k)
 		require.Equal(t, len(payload), len(p))
+
+		var answered uint64
+		if id, _, err := decodeID(payload); err == nil && kind == frameResponse {
+			answered = id
+		}
+		require.Equal(t, answered, peekResponseID(bufio.NewReader(bytes.NewReader(b))))
 	})
 }
 
@@ -212,6 +220,9 @@ func FuzzPayload(f *testing.F) {
 		}
 		if id, rest, err := decodeID(b); err == nil {
 			require.Equal(t, b, append(appendID(nil, id), rest...))
+		}
+		if rate, ok := decodeReceipt(b); ok {
+			require.Equal(t, b, appendReceipt(nil, rate))
 		}
 		if o, err := decodeOutcome(b); err == nil {
 			if len(o.message) <= maxMessage {

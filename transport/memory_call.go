@@ -229,10 +229,13 @@ func withTimeout(ctx context.Context, d time.Duration) (context.Context, context
 
 // remaining returns the timeout to send to the peer: 0 if ctx has no deadline, and otherwise a
 // positive duration.
-func remaining(ctx context.Context) time.Duration {
+func remaining(ctx context.Context) time.Duration { return remainingAt(ctx, time.Now()) }
+
+// remainingAt is remaining for a caller that has read the clock.
+func remainingAt(ctx context.Context, now time.Time) time.Duration {
 	deadline, ok := ctx.Deadline()
 	if !ok {
 		return 0
 	}
-	return max(time.Until(deadline), 1)
+	return max(deadline.Sub(now), 1)
 }

@@ -31,7 +31,8 @@ type sendQueue struct {
 	items    []item
 	head     int
 	cost     int
-	pingDue  bool // a ping is due
+	pingDue  bool   // a ping is due
+	receipt  []byte // the payload of that ping, or nil
 	// running reports whether a link's goroutine is serving this queue.
 	running bool
 	closed  bool
@@ -155,10 +156,14 @@ func (q *sendQueue) exceed(it item) bool {
 	return true
 }
 
-// ping makes the writer send a ping ahead of the queued items.
-func (q *sendQueue) ping() {
+// ping makes the writer send a ping ahead of the queued items. receipt is nil for a keep-alive.
+// At most one ping waits, and it carries the latest receipt.
+func (q *sendQueue) ping(receipt []byte) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+	if receipt != nil {
+		q.receipt = receipt
+	}
 	q.pingDue = true
 	q.filled.Signal()
 }
@@ -177,8 +182,9 @@ func (q *sendQueue) take(dst []item, limit int, stopped func() bool) ([]item, bo
 	}
 
 	if q.pingDue {
+		dst = append(dst, item{kind: framePing, body: q.receipt})
 		q.pingDue = false
-		dst = append(dst, item{kind: framePing})
+		q.receipt = nil
 	}
 	for took := 0; q.head < len(q.items) && took < limit; q.head++ {
 		it := q.items[q.head]

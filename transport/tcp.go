@@ -305,8 +305,8 @@ func (l *link) call(ctx context.Context, method string, req []byte) ([]byte, err
 	t := l.t
 	fail := func(kind, cause error) ([]byte, error) { return nil, callError(kind, l.addr, method, cause) }
 
-	c := l.begin()
-	prefix := appendRequest(make([]byte, 0, 17+len(method)), c.id, remaining(ctx), method)
+	c := l.begin(ctx, len(req))
+	prefix := appendRequest(make([]byte, 0, 17+len(method)), c.id, remainingAt(ctx, c.began), method)
 	if !l.offer(item{kind: frameRequest, prefix: prefix, body: req, call: c}) {
 		l.finish(c.id)
 		if err := t.ended(ctx); err != nil {

@@ -9,6 +9,7 @@ import (
 	"net"
 	"sync"
 	"sync/atomic"
+	"time"
 )
 
 const (
@@ -58,6 +59,9 @@ type conn struct {
 	// of send must settle them.
 	unsent []*call
 
+	link    *link   // nil unless a link has dialed it
+	arrival arrival // owned by the reader
+
 	closing sync.Once
 
 	reads, writes, used atomic.Uint64 // progress counters
@@ -79,10 +83,18 @@ func (t *TCP) newConn(wire, under net.Conn) *conn {
 type metered conn
 
 func (m *metered) Read(b []byte) (int, error) {
+	if m.arrival.begun && m.arrival.since.IsZero() {
+		m.arrival.since = time.Now()
+	}
+
 	m.reading.Store(true)
 	n, err := m.wire.Read(b)
 	m.reading.Store(false)
 	m.reads.Add(1)
+
+	if m.arrival.begun {
+		(*conn)(m).noteArrival(n)
+	}
 	return n, err
 }
 
@@ -114,7 +126,7 @@ func (c *conn) recheckPeer() {
 
 // tick sends a ping and checks the connection's timeouts. It is called every KeepAlive.
 func (c *conn) tick() {
-	c.out.ping()
+	c.out.ping(nil)
 
 	w := &c.watched
 	limit := int(c.t.cfg.PeerTimeout / c.t.cfg.KeepAlive)
@@ -162,6 +174,7 @@ func (c *conn) receive(limit int, take func(kind frameKind, payload []byte) erro
 		case err != nil:
 			return err
 		case kind == framePing:
+			c.notePing(payload)
 		case kind == frameIdentity && !c.dialed:
 			err = c.reidentify(payload)
 		default:
@@ -177,6 +190,10 @@ func (c *conn) receive(limit int, take func(kind frameKind, payload []byte) erro
 // readFrame reads the next frame. A client's request first needs space in its quota, which
 // execute releases. One that gets none is rejected here.
 func (c *conn) readFrame(limit int) (frameKind, []byte, error) {
+	if err := c.awaitFrame(); err != nil {
+		return 0, nil, err
+	}
+
 	for c.quota != nil {
 		header, err := c.br.Peek(frameHeaderSize)
 		if err != nil {
@@ -194,6 +211,9 @@ func (c *conn) readFrame(limit int) (frameKind, []byte, error) {
 		id, err := skipRequest(c.br, n)
 		if err == nil {
 			err = c.rejectCall(id)
+		}
+		if err == nil {
+			err = c.awaitFrame()
 		}
 		if err != nil {
 			return 0, nil, err

@@ -36,8 +36,9 @@ type link struct {
 	refused atomic.Bool   // see noteDial
 	dialed  notify.Signal // a dial has ended, and up shows its result
 
-	mu    sync.Mutex
-	calls map[uint64]*call // calls in progress
+	mu       sync.Mutex
+	calls    map[uint64]*call // calls in progress
+	answered time.Time        // when the latest call that has a response began
 
 	// These fields are owned by the link's goroutine. The queue's lock orders successive
 	// goroutines.
@@ -60,6 +61,10 @@ type call struct {
 	id    uint64
 	state atomic.Uint32
 	done  chan struct{}
+	// These fields are for reportProgress.
+	ctx   context.Context
+	began time.Time
+	large bool // see netaddr.Progress.Large
 	// These fields are valid once done is closed. kind is nil if the handler responded.
 	resp      []byte
 	kind, err error
@@ -132,8 +137,16 @@ func (l *link) busy() bool {
 	return len(l.calls) > 0
 }
 
-func (l *link) begin() *call {
-	c := &call{id: l.t.callIDs.Add(1), done: make(chan struct{})}
+// begin registers a call whose request has size bytes.
+func (l *link) begin(ctx context.Context, size int) *call {
+	c := &call{
+		id:    l.t.callIDs.Add(1),
+		done:  make(chan struct{}),
+		ctx:   ctx,
+		began: time.Now(),
+		large: l.bulk || size >= minLargeRequest,
+	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.calls[c.id] = c
@@ -147,6 +160,19 @@ func (l *link) finish(id uint64) *call {
 	defer l.mu.Unlock()
 	c := l.calls[id]
 	delete(l.calls, id)
+	return c
+}
+
+// finishAnswered is finish for a call whose response has arrived.
+func (l *link) finishAnswered(id uint64) *call {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	c := l.calls[id]
+	delete(l.calls, id)
+
+	if c != nil && c.began.After(l.answered) {
+		l.answered = c.began
+	}
 	return c
 }
 
@@ -263,6 +289,7 @@ func (l *link) useConn(c *conn) {
 	l.connected = true
 
 	began := time.Now()
+	c.link = l
 	var reader sync.WaitGroup
 	reader.Go(func() { c.close(c.receive(l.t.responseLimit(), l.take)) })
 	l.up.Store(true)
@@ -306,7 +333,7 @@ func (l *link) take(kind frameKind, payload []byte) error {
 		rest = nil
 	}
 
-	c := l.finish(id)
+	c := l.finishAnswered(id)
 	if c == nil {
 		return nil // its caller gave up
 	}

@@ -23,7 +23,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -93,9 +93,9 @@ func connect(ctx context.Context, node *stele.Node, call string) (*cluster, erro
 	return &cluster{source.Env(), node, source, source.Loader, parts.Groups}, nil
 }
 
-// bounded calls f with a context that ends after stallTimeout.
+// bounded calls f with a context that ends after stallTimeout without progress.
 func (c *cluster) bounded(ctx context.Context, f func(context.Context) error) error {
-	limited, cancel := clock.CancelAfter(ctx, stallTimeout)
+	limited, cancel := netaddr.CancelStalled(ctx, stallTimeout)
 	defer cancel()
 	err := f(limited)
 	if err != nil && limited.Err() != nil && ctx.Err() == nil {

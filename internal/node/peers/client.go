@@ -13,6 +13,7 @@ import (
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
@@ -248,6 +249,13 @@ func (c *Client) askFirst(ctx context.Context, req []byte) (a answer) {
 	waiting := 0
 	hedge := time.NewTimer(firstHedge)
 	defer hedge.Stop()
+
+	// A further response would share the link with the one that is arriving.
+	ctx = netaddr.OnProgress(ctx, func(p netaddr.Progress) {
+		if p.Large && !p.Trickles() {
+			hedge.Reset(probeInterval)
+		}
+	})
 
 	for due := true; due || waiting > 0; {
 		if due && asked < len(c.addrs) && (asked == 0 || ctx.Err() == nil) {

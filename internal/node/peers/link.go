@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -72,6 +73,17 @@ func (l *link) answered(via raftlog.NodeID) {
 		l.via = via
 		l.viaMissed = 0
 	}
+}
+
+// trickled records that the direct path carries bytes, but too few. It counts as broken, so relays are
+// tried. The peer is not silent, so its calls go on if no relay answers.
+func (l *link) trickled() { l.missed = min(l.missed, brokenAfter) }
+
+// progressProvesPath reports whether a slow frame that holds up the probes is as good as their responses. It is not on a
+// member's direct path that only trickles, since a relay may be faster. A client's slow link is usually its own, and
+// a slow detour has already replaced the direct path. In those cases another path would only carry the frame again.
+func progressProvesPath(p netaddr.Progress, along path, client bool) bool {
+	return client || along.via != 0 || !p.Trickles()
 }
 
 // provesPath reports whether a successful call is as good as a probe. A slow one counts only if it

@@ -21,6 +21,11 @@
 // identity as its transport authenticated it, and both relay and target apply the fence.
 // A node of an older release refuses probes, so it is neither a relay nor a target.
 //
+// # Slow links
+//
+// Probes wait behind a large call. While the transport reports that its bytes move, the path
+// counts as answering. A member still looks for a relay if its direct path only trickles.
+//
 // # Roles
 //
 // A peer with a transport.Peer.User has a client's credential. Its traffic passes admit.go before

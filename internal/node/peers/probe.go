@@ -15,6 +15,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -34,7 +35,8 @@ type route struct {
 	via      raftlog.NodeID
 	ctx      context.Context // ends the calls on an abandoned route
 	abandon  context.CancelFunc
-	answered atomic.Bool // a call succeeded in this round, which is as good as a probe
+	answered atomic.Bool // a call succeeded or a slow frame moved in this round, which is as good as a probe
+	trickled atomic.Bool // a slow frame has moved in this round, at less than trickleRate
 	silent   atomic.Bool // see link.silent
 }
 
@@ -137,7 +139,14 @@ func (n *Network) dueProbes(newRound bool) (due []path) {
 
 	if newRound {
 		for node, l := range p.mu.links {
-			if rt := p.route(node); rt != nil && rt.answered.Swap(false) && !l.displaced {
+			rt := p.route(node)
+			if rt == nil {
+				continue
+			}
+			if rt.trickled.Swap(false) {
+				l.trickled()
+			}
+			if rt.answered.Swap(false) && !l.displaced {
 				l.answered(rt.via)
 			}
 		}
@@ -174,6 +183,8 @@ func (n *Network) probe(ctx context.Context, along path) (watchable bool) {
 	}
 	ctx, cancel := clock.CancelAfter(ctx, probeTimeout)
 	defer cancel()
+	ctx = netaddr.OnProgress(ctx, func(p netaddr.Progress) { n.noteProgress(along, p) })
+
 	stops := n.prober.stopsOf(along.to)
 	sent := time.Now()
 	b, err := n.callVia(ctx, along, addr, probeMethod, nil)
@@ -226,6 +237,21 @@ func (n *Network) probe(ctx context.Context, along path) (watchable bool) {
 		notify.Wake(p.news)
 	}
 	return reply.watchable && along.via == 0
+}
+
+// noteProgress notes that a probe waits behind a slow frame, which still moves.
+func (n *Network) noteProgress(along path, p netaddr.Progress) {
+	rt := n.prober.route(along.to)
+	if rt == nil || rt.via != along.via {
+		return // only a response may move traffic to another path
+	}
+
+	client := isClient(uint64(n.roster.Load().self))
+	if progressProvesPath(p, along, client) {
+		rt.answered.Store(true)
+	} else {
+		rt.trickled.Store(true)
+	}
 }
 
 // publishLocked brings the routes up to date with the links.

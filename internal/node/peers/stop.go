@@ -61,9 +61,7 @@ func (n *Network) callWatch(ctx context.Context, to raftlog.NodeID, timeout time
 
 	ctx, cancel := clock.CancelAfter(ctx, timeout)
 	defer cancel()
-	ctx, release := netaddr.AllowCall(ctx, timeout)
-	defer release()
-	return n.Transport.Call(ctx, addr, watchMethod, nil)
+	return n.Transport.Call(netaddr.AllowCall(ctx, timeout), addr, watchMethod, nil)
 }
 
 // setWatched sets link.watched, and reports whether that has changed it.

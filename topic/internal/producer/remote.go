@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/internal/since"
@@ -24,7 +25,8 @@ import (
 
 // FirstAttempt is the timeout of a batch's first remote attempt when there is no local replica
 // to report a leader change. It doubles after each timeout, up to CallTimeout, so that a slow
-// leader can still respond. It is also longer while the node's responses are slow.
+// leader can still respond. It is also longer while the node's responses are slow, and starts over
+// while the batch is crossing a slow link.
 const FirstAttempt = 2 * time.Second
 
 // errLeaderChanged cancels an attempt whose leader has been replaced.
@@ -275,7 +277,8 @@ type exchange struct {
 
 	mu      sync.Mutex
 	began   time.Time
-	open    int // attempts not finished
+	moved   time.Time // of the latest progress on a slow link, or zero
+	open    int       // attempts not finished
 	timer   *time.Timer
 	suspect *attempt // the attempt that at the last check had timed out or lost its leader
 }
@@ -349,8 +352,16 @@ func (x *exchange) begin() (context.Context, []byte) {
 		x.began = time.Now()
 		x.timer = time.AfterFunc(watchInterval, x.watchSoon)
 		x.mu.Unlock()
+		ctx = netaddr.OnProgress(ctx, x.noteProgress)
 	}
 	return ctx, x.encode()
+}
+
+// noteProgress restarts the timeouts of the attempts, because a copy would only wait behind the bytes that still move.
+func (x *exchange) noteProgress(netaddr.Progress) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.moved = time.Now()
 }
 
 // encode returns the forward request. No attempt may be finished.
@@ -420,6 +431,7 @@ func (x *exchange) finish(a *attempt, base storage.Offset, err error) {
 
 	x.mu.Lock()
 	b := a.batch
+	b.flight.moved = x.moved
 	a.finished = true
 	a.batch = nil
 	a.data = nil
@@ -470,8 +482,16 @@ func (x *exchange) staleLocked(a *attempt) error {
 		if node, term := r.Leader(); node != x.link.node || (term != a.term && a.term != 0) {
 			return errLeaderChanged
 		}
-	} else if time.Since(x.began) >= max(a.timeout, x.link.window.patience()) {
+	} else if x.idleLocked() >= max(a.timeout, x.link.window.patience()) {
 		return context.DeadlineExceeded
 	}
 	return nil
+}
+
+// idleLocked returns how long the request has made no progress.
+func (x *exchange) idleLocked() time.Duration {
+	if x.moved.IsZero() {
+		return time.Since(x.began)
+	}
+	return time.Since(x.moved)
 }

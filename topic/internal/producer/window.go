@@ -41,7 +41,7 @@ type window struct {
 	bytes   int           // of flights
 	flights list.List     // of *flight, the oldest first
 	acked   time.Time     // when a batch last succeeded
-	latest  time.Duration // the latency of that batch
+	latest  time.Duration // the latency of that batch, from its last progress on a slow link
 	passing int           // the bytes of flights that have passed the held queues; not part of bytes
 
 	held    []*queue // in the order of their turns
@@ -70,6 +70,7 @@ type flight struct {
 	load   int  // the window's bytes when it was sent, its own included
 	passed bool // it counts in window.passing
 	sent   time.Time
+	moved  time.Time     // of its latest progress on a slow link, or zero; owned by its attempt
 	place  *list.Element // nil once it no longer counts
 }
 
@@ -199,8 +200,10 @@ func (w *window) learnLocked(f *flight, now time.Time) {
 	}
 	w.limit.Observe(s, now)
 	w.acked = now
-	w.latest = s.Took
 	w.probe = 0
+
+	// Progress restarts the timeouts by itself. More patience for it would only delay the detection of a failure.
+	w.latest = min(s.Took, now.Sub(f.moved))
 
 	// Links and journals keep their order, so a batch that has waited twice as long is in neither.
 	for {

@@ -26,6 +26,7 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/msglimit"
+	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/topic/internal/overload"
 )
@@ -104,7 +105,7 @@ type Sender struct {
 	inFlight int64 // bytes charged to the node's budget
 }
 
-// New returns a Sender whose attempts last at most timeout.
+// New returns a Sender whose attempts end after timeout without progress.
 func New(timeout time.Duration) *Sender {
 	return &Sender{
 		timeout: timeout,
@@ -215,7 +216,7 @@ func (s *Sender) attempt(ctx context.Context, b *budget, source Source, size *ov
 		g.release()
 	}
 
-	ctx, cancel := clock.CancelAfter(ctx, s.timeout)
+	ctx, cancel := netaddr.CancelStalled(ctx, s.timeout)
 	defer cancel()
 
 	began := time.Now()

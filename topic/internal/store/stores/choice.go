@@ -27,6 +27,8 @@ const (
 	maxHalvings  = 5
 	// contestInterval is the time between the calls that give the shortest head start.
 	contestInterval = 10 * time.Second
+	// slowContestInterval replaces it on a slow link, where each further response costs seconds.
+	slowContestInterval = 10 * time.Minute
 )
 
 // A headStart is how often maxHeadStart is halved. There are few, so that calls can share timers.
@@ -53,16 +55,30 @@ type choice struct {
 	missed    atomic.Pointer[headStart] // that the local copy has used up; nil if it was prompt since
 	checking  atomic.Bool               // see checkLocal
 	contested atomic.Pointer[time.Time] // when contestDue last reported true
+	slow      atomic.Bool               // a response has taken seconds to arrive since then
 }
 
 // contestDue reports true once per contestInterval.
 func (c *choice) contestDue() bool {
 	now := time.Now()
 	last := c.contested.Load()
-	if last != nil && now.Sub(*last) < contestInterval {
+	interval := contestInterval
+	if c.slow.Load() {
+		interval = slowContestInterval
+	}
+	if last != nil && now.Sub(*last) < interval {
 		return false
 	}
+
+	c.slow.Store(false)
 	return c.contested.CompareAndSwap(last, new(now))
+}
+
+// noteArriving notes that a response is still crossing a slow link, at some time after its request.
+func (c *choice) noteArriving(after time.Duration) {
+	if after > firstAttempt {
+		c.slow.Store(true)
+	}
 }
 
 // prefer notes that winner has responded while other replicas were silent. previous was the winner

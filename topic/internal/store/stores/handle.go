@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -242,6 +243,17 @@ func (h *Handle) tryEach(ctx context.Context, nodes []storage.NodeID, s *search)
 	var held time.Duration // how long the budget has delayed the next attempt, which counts as its head start
 
 	began := time.Now()
+
+	// Another replica's response would share the link with the one that is arriving, so the head start begins anew.
+	timer := time.NewTimer(timeout)
+	defer timer.Stop()
+	attempts = netaddr.OnProgress(attempts, func(p netaddr.Progress) {
+		if p.Large && !p.Trickles() {
+			timer.Reset(extra + maxHeadStart)
+			h.choice.noteArriving(time.Since(began) - extra)
+		}
+	})
+
 	asked := 0
 	ended := 0
 	for ended < len(nodes) {
@@ -261,8 +273,7 @@ func (h *Handle) tryEach(ctx context.Context, nodes []storage.NodeID, s *search)
 			if contest {
 				lead = maxHalvings
 			}
-			timer := time.NewTimer(extra + max(lead.duration()-held, 0))
-			defer timer.Stop()
+			timer.Reset(extra + max(lead.duration()-held, 0))
 			turn = timer.C
 			held = 0
 		}

@@ -1,0 +1,109 @@
+package netaddr
+
+import (
+	"context"
+	"time"
+)
+
+// A link on which bytes still move is slow, not broken, and a call that is sent again would only make it slower. Only
+// the transport can tell whether bytes move, so it reports that through the contexts of the calls that wait for them.
+// A host's own transport reports nothing, unless it wraps the library's.
+
+// Progress reports that a call waits for a frame which takes long to cross its link, and that more of the frame has
+// arrived. The frame is the call's request or response, or is ahead of them.
+type Progress struct {
+	// BytesPerSecond is the frame's rate since the previous report.
+	BytesPerSecond int
+	// Large says that the call's own request is large, or that its response may be. Any other call is cheap to send
+	// to another node instead.
+	Large bool
+}
+
+// trickleRate is 100 kbit/s, in bytes per second.
+const trickleRate = 12_500
+
+// Trickles reports whether the frame is so slow that another path is worth a try, although it may share the link.
+func (p Progress) Trickles() bool { return p.BytesPerSecond < trickleRate }
+
+// A listener is a context that is notified of the progress of its calls.
+type listener interface {
+	note(Progress)
+	parent() context.Context
+}
+
+type listenerKey struct{}
+
+// listenerValue implements Context.Value for a listener.
+func listenerValue(l listener, key any) any {
+	if key == (listenerKey{}) {
+		return l
+	}
+	return l.parent().Value(key)
+}
+
+// NoteProgress reports the progress of a call to ctx and to the contexts from which it derives.
+func NoteProgress(ctx context.Context, p Progress) {
+	for {
+		l, ok := ctx.Value(listenerKey{}).(listener)
+		if !ok {
+			return
+		}
+		l.note(p)
+		ctx = l.parent()
+	}
+}
+
+// OnProgress returns a context whose calls report their progress to f. The function must not block. It may be called
+// concurrently, and just after a call has returned.
+func OnProgress(ctx context.Context, f func(Progress)) context.Context { return &observer{ctx, f} }
+
+type observer struct {
+	context.Context
+	f func(Progress)
+}
+
+func (o *observer) note(p Progress)         { o.f(p) }
+func (o *observer) parent() context.Context { return o.Context }
+func (o *observer) Value(key any) any       { return listenerValue(o, key) }
+
+// CancelStalled is like clock.CancelAfter, but d starts over whenever a call with the context makes progress. Use it
+// for a timeout that is meant to detect a failure, around calls that may be large.
+func CancelStalled(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
+	return cancelStalled(ctx, d, false)
+}
+
+// CancelStalledRead is CancelStalled for a request that another node could answer. It does not wait for the frames of
+// other calls, unless it is large itself.
+func CancelStalledRead(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
+	return cancelStalled(ctx, d, true)
+}
+
+func cancelStalled(ctx context.Context, d time.Duration, onlyLarge bool) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	s := &stallTimer{
+		Context:   ctx,
+		timer:     time.AfterFunc(d, func() { cancel(context.DeadlineExceeded) }),
+		timeout:   d,
+		onlyLarge: onlyLarge,
+	}
+	return s, func() {
+		s.timer.Stop()
+		cancel(context.Canceled)
+	}
+}
+
+type stallTimer struct {
+	context.Context
+	timer     *time.Timer
+	timeout   time.Duration
+	onlyLarge bool
+}
+
+func (s *stallTimer) note(p Progress) {
+	if s.Err() == nil && (p.Large || !s.onlyLarge) {
+		s.timer.Reset(s.timeout)
+	}
+}
+
+func (s *stallTimer) parent() context.Context { return s.Context }
+func (s *stallTimer) Value(key any) any       { return listenerValue(s, key) }
