@@ -26,10 +26,11 @@ type Log struct {
 	rel     string // its directory, as in ReplicaState.Dir
 	dir     string // its directory in the file system
 
-	writing shortage.Mutex // held by Append and WriteAux; guards writer
-	writer  writer
-	syncing shortage.Mutex // held by Sync
-	named   bool           // guarded by syncing: the directory's own name is durable
+	writing  shortage.Mutex // held by Append and WriteAux; guards writer and keptCopy
+	writer   writer
+	keptCopy *keptCopy      // nil if there is none
+	syncing  shortage.Mutex // held by Sync
+	named    bool           // guarded by syncing: the directory's own name is durable
 
 	flushing  shortage.Mutex // held while buffered frames are written
 	buffer    logBuffer

@@ -32,6 +32,7 @@ func (l *Log) Append(entries []LogEntry) error {
 		return l.fail(fmt.Errorf("storage: append to %s: %w", l.dir, err))
 	}
 	l.publish()
+	l.dropCopyIfNeedless()
 	return nil
 }
 

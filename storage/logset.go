@@ -131,7 +131,8 @@ const resetSuffix = ".reset"
 func resetName(reset uint64) string { return fmt.Sprintf("%020d%s", reset, resetSuffix) }
 
 // unlinkOthers removes the logs in a replica's directory other than the one in st, which must
-// be durable. names lists that log's directory. Failed removals are retried.
+// be durable, and a copy that ResumeLog can continue. names lists that log's directory. Failed
+// removals are retried.
 func (l *Log) unlinkOthers(st ReplicaState, names []string) {
 	s := l.logs
 	dir, err := s.path(st.Dir)
@@ -144,14 +145,16 @@ func (l *Log) unlinkOthers(st ReplicaState, names []string) {
 
 	for _, name := range names {
 		path := s.fs.PathJoin(dir, name)
-		if isOtherLog(name, st.Log.Reset) && !s.isStaged(st.Replica, path) && !awaitsCopy(st, name) {
-			remove := func() error { return s.fs.RemoveAll(path) }
-
-			// A new copy may reuse the name of a resumable one, which is therefore left to the next open.
-			if err := remove(); name != resetName(resumableReset(st)) {
-				l.noteRemoval(path, err, remove)
-			}
+		if !isOtherLog(name, st.Log.Reset) || s.isStaged(st.Replica, path) {
+			continue
 		}
+		if name == resetName(resumableReset(st)) {
+			l.keptCopy = &keptCopy{dir: path, last: st.Log.LastIndex + Index(len(st.Tail))}
+			continue
+		}
+
+		remove := func() error { return s.fs.RemoveAll(path) }
+		l.noteRemoval(path, remove(), remove)
 	}
 }
 

@@ -253,8 +253,8 @@ func (g *StagedLog) Finish() (Begin, error) {
 }
 
 // Abandon closes the log and removes its files. It must not be called once the log's reset
-// frame was submitted. It is idempotent, and the next OpenLog removes any files left by a
-// failure.
+// frame was submitted. It is idempotent. After a failure, the next OpenLog treats the remaining
+// files as those of an interrupted copy.
 func (g *StagedLog) Abandon() error {
 	l := g.log
 	l.abandon()

@@ -27,14 +27,37 @@ func resumableReset(st ReplicaState) uint64 {
 	return binary.LittleEndian.Uint64(sum[:]) | 1
 }
 
-// awaitsCopy reports whether an entry of a replica's directory is a partial copy that OpenLog must keep.
-// A replica with entries may catch up through raft instead, and nothing would then remove the copy.
-func awaitsCopy(st ReplicaState, name string) bool {
-	return st.Log.LastIndex == 0 && name == resetName(resumableReset(st))
+// A keptCopy is a log that an earlier process staged with ResumeLog, and that OpenLog has left in place.
+type keptCopy struct {
+	dir  string
+	last Index // the replica's last entry at that time, applied or not
+}
+
+// dropCopyIfNeedless removes the kept copy once the log has gained an entry. A replica that needs a copy gains
+// none, so raft is catching it up instead. l.writing must be held.
+func (l *Log) dropCopyIfNeedless() {
+	kept := l.keptCopy
+	if kept == nil || l.writer.pos.LastIndex <= kept.last {
+		return
+	}
+	l.keptCopy = nil
+
+	// The registration keeps ResumeLog away from the files. If it fails, a resumed copy owns them.
+	staged := &StagedLog{log: &Log{
+		logs:    l.logs,
+		group:   l.group,
+		replica: l.replica,
+		rel:     l.rel,
+		dir:     kept.dir,
+		buffer:  logBuffer{pool: &l.logs.pool},
+	}}
+	if l.logs.registerStaged(staged.log) == nil {
+		_ = staged.Abandon() // a new copy may reuse the name, so a failure is left to the next open
+	}
 }
 
 // ResumeLog is like StageLog, but chooses the reset ID, and continues the log that an earlier process
-// staged with it. That is kept while the replica's own log is lost or has never had an entry.
+// staged with it. That is kept until the replica's own log gains an entry.
 //
 // It reads the entries from start up to last, and keeps those that it can verify; see StagedLog.Next. They are
 // durable on return. The first Append fails the log if its frames belong to another history.
