@@ -183,9 +183,9 @@ type Archiver struct {
 // URLs.
 //
 // A point does not wake unchanged partitions. A topic that lost tombstones is archived again in full.
-// Points continue while a base is written. The base holds records as any backup does, and starts over
-// if a topic is deleted. A backup over 1 MiB waits out outages of the store of up to five minutes
-// each.
+// Points continue while a base is written. The base holds records as any backup does, and reads a
+// topic that is deleted meanwhile from the store. It starts over if the writer changes. A backup over
+// 1 MiB waits out outages of the store of up to five minutes each.
 //
 // Everything before a base is deleted once the base is older than Keep plus a day, or twice Keep if
 // that is less. The margin is for restores in progress, and one that outlasts it fails.

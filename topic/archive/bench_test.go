@@ -173,7 +173,7 @@ func BenchmarkRestore(b *testing.B) {
 		require.NoError(b, produceToAll(f.Ctx, p, partitions, records))
 		cut, err := series.Cut(f.Ctx, archiving.CutConfig{Since: since})
 		require.NoError(b, err)
-		m, err := c.upload(f.Ctx, pointsOf("h"), n, cut.Info(), cut.Write)
+		m, err := c.upload(f.Ctx, pointsOf("h"), n, cut.Info, cut.Write)
 		require.NoError(b, err)
 		require.NoError(b, c.commit(f.Ctx, pointsOf("h"), m))
 		cut.Close(f.Ctx)
@@ -246,4 +246,39 @@ func TestRequestsAtAThousandActivePartitions(t *testing.T) {
 		s.Logf("%d requests in %v; %d an hour with reading back, deletions and listing", requests, span, hourly)
 		require.Less(s, hourly, 1000+360+rereadBackups+3*60, "writing, reading new points and old ones, and the checks of each minute")
 	})
+}
+
+// BenchmarkBase measures how fast a base of 1 GiB is written to a directory and read back.
+//
+//	go test ./topic/archive -run '^$' -bench Base -benchtime 3x
+func BenchmarkBase(b *testing.B) {
+	const partitions = 16
+	ctx := b.Context()
+	node := startOnDisk(b, b.TempDir(), 3)[0]
+	_, err := node.CreateTopic(ctx, "t", stele.TopicConfig{Partitions: partitions})
+	require.NoError(b, err)
+
+	producer, err := node.NewProducer(stele.ProducerConfig{})
+	require.NoError(b, err)
+	records := randomRecords(5000)
+	for range (1 << 30) / (partitions * len(records) * 100) {
+		require.NoError(b, produceToAll(ctx, producer, partitions, records))
+	}
+
+	series, err := backup.Internals().NewSeries(ctx, node)
+	require.NoError(b, err)
+	store, err := newClient(Dir(b.TempDir()), writePatience)
+	require.NoError(b, err)
+
+	writer := &turn{store: store}
+	at := archiving.State{History: "h"}
+	for b.Loop() {
+		cut, err := series.Cut(ctx, archiving.CutConfig{Base: true})
+		require.NoError(b, err)
+
+		at.Number++
+		base, err := writer.writeBase(ctx, at, cut)
+		require.NoError(b, err)
+		b.SetBytes(base.Bytes)
+	}
 }

@@ -3,6 +3,7 @@ package archive
 import (
 	"context"
 	"io"
+	"sort"
 	"sync/atomic"
 	"time"
 
@@ -30,6 +31,31 @@ func (c *client) chain(ctx context.Context, s chainSpan) (*archiving.Chain, erro
 	}
 	chain.ReadCloser = c.readSpan(ctx, s, func(*manifest) {})
 	return chain, nil
+}
+
+// archived returns the source of the topics that are deleted before the base of point n has copied them.
+func (c *client) archived(history string, n uint64) archiving.Archived {
+	return func(ctx context.Context, needed func(cursor string) bool) (*archiving.Chain, error) {
+		h, err := c.inventory(ctx, history)
+		if err != nil {
+			return nil, err
+		}
+
+		// Unlike h.root, this allows for missing points, because a damaged archive needs its base most.
+		root := uint64(1)
+		for base := range h.bases {
+			if base <= n {
+				root = max(root, base)
+			}
+		}
+
+		// A young topic needs only the last points.
+		skipped := sort.Search(int(n-root), func(i int) bool {
+			m, err := c.manifest(ctx, pointsOf(history), root+uint64(i))
+			return err == nil && needed(m.Cursor)
+		})
+		return c.chain(ctx, chainSpan{h, root + uint64(skipped), n})
+	}
 }
 
 // chainToRestore is like chain, but the result knows its size, and its stream waits out an outage of the store.

@@ -79,7 +79,7 @@ func storePoints(t *testing.T, store Store, points uint64, size func(n uint64) i
 
 	for n := s.root; n <= s.last; n++ {
 		cut := archiving.CutInfo{ID: archiving.ID{1}, Began: time.Now(), Ended: time.Now()}
-		m, err := c.upload(t.Context(), s.folderOf(n), n, cut, func(_ context.Context, w io.Writer) (archiving.Written, error) {
+		m, err := c.upload(t.Context(), s.folderOf(n), n, func() archiving.CutInfo { return cut }, func(_ context.Context, w io.Writer) (archiving.Written, error) {
 			written, err := w.Write(make([]byte, size(n)))
 			return archiving.Written{Bytes: int64(written)}, err
 		})

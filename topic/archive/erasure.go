@@ -1,18 +1,22 @@
 package archive
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/topic/internal/access/archiving"
 )
 
 // Data leaves the cluster's own history within twice Keep and a grace period of leaving the nodes. Nothing
 // deletes from an old history, because it may hold the only copy of what a restore left behind. With
-// EraseWithin, the writer therefore reports one whose oldest backup has outlasted that time.
+// EraseWithin, the writer therefore reports one whose oldest backup has outlasted that time. It also reports
+// a base that is long overdue, because nothing expires without it.
 
 // watchErasure runs until ctx ends. It ignores failures of the store, which the points and inspect report.
 func (t *turn) watchErasure(ctx context.Context) {
@@ -25,6 +29,12 @@ func (t *turn) watchErasure(ctx context.Context) {
 	var seen []string  // the markers at the last search
 	var next time.Time // monotonic
 	for ; ctx.Err() == nil; _ = clock.Sleep(ctx, inspectEvery, nil) {
+		if s, err := t.local.State(); err == nil && baseOverdue(s, t.Time.Cutoff(t.cfg.Keep+maxGrace)) {
+			late.Fail(problem.Subject{}, errBaseOverdue)
+			next = time.Time{} // the next search ends the problem
+			continue
+		}
+
 		// A search lists every object, so it is early only if a history has come or gone.
 		markers, err := t.store.list(ctx, markersPrefix)
 		if err != nil || (slices.Equal(markers, seen) && time.Now().Before(next)) {
@@ -44,6 +54,15 @@ func (t *turn) watchErasure(ctx context.Context) {
 		late.Fail(problem.Subject{}, fmt.Errorf("an old history of the archive may still have deleted data; "+
 			"unless a restore needs it, run `stele archive delete -history %s`", overdue))
 	}
+}
+
+var errBaseOverdue = errors.New("the archive keeps deleted data because its next full backup is over a day late; " +
+	"fix the error that `stele archive status` shows, or leave the nodes running until a full backup has finished")
+
+// baseOverdue reports whether the last base is older than cutoff, in Unix ms.
+func baseOverdue(s archiving.State, cutoff int64) bool {
+	// Damage erases the time of the last base, and is a break.
+	return s.Number > 0 && cmp.Or(s.BaseTime, s.BreakTime) < cutoff
 }
 
 // findOverdue returns the next history to delete, or "".

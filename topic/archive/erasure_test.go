@@ -1,7 +1,6 @@
 package archive
 
 import (
-	"bytes"
 	"testing"
 	"time"
 
@@ -102,19 +101,11 @@ func TestAnIdleArchiveErasesACompactedValue(t *testing.T) {
 		s.archive(0, s.Node(0))
 		s.sync()
 
-		stored := func() (all []byte) {
-			for key, err := range s.store.List(s.Ctx, "") {
-				require.NoError(t, err)
-				data, _ := s.store.Get(s.Ctx, key) // it may have been deleted since
-				all = append(all, data...)
-			}
-			return all
-		}
-		require.Contains(t, string(stored()), "the secret")
+		require.True(t, s.stores("the secret"))
 
 		require.NoError(t, s.Node(0).CompactTopic(s.Ctx, "t"))
 		time.Sleep(4 * brief.Keep) // twice Keep, the grace period and the wait for a pass
-		require.False(t, bytes.Contains(stored(), []byte("the secret")))
+		require.False(t, s.stores("the secret"))
 		require.Equal(t, "its successor", s.restored(Query{}, "t"))
 	})
 }

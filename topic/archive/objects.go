@@ -76,11 +76,12 @@ func (c *client) parts(ctx context.Context, f folder) (all []part, err error) {
 }
 
 // upload stores the parts of the backup that write produces, and returns its manifest for commit.
+// info describes the cut, which write may move.
 func (c *client) upload(
 	ctx context.Context,
 	f folder,
 	n uint64,
-	cut archiving.CutInfo,
+	info func() archiving.CutInfo,
 	write func(context.Context, io.Writer) (archiving.Written, error),
 ) (*manifest, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -92,10 +93,7 @@ func (c *client) upload(
 		m: &manifest{
 			history: f.history,
 			number:  n,
-			id:      cut.ID,
-			began:   cut.Began,
-			ended:   cut.Ended,
-			digest:  cut.Digest,
+			id:      info().ID,
 		},
 	}
 	u.uploads, u.ctx = errgroup.WithContext(ctx)
@@ -111,6 +109,11 @@ func (c *client) upload(
 	if u.uploads.Wait() != nil || err != nil {
 		return nil, context.Cause(u.ctx) // the first error of either side
 	}
+
+	cut := info()
+	u.m.began = cut.Began
+	u.m.ended = cut.Ended
+	u.m.digest = cut.Digest
 	return u.m, nil
 }
 

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -39,19 +40,20 @@ type upkeep struct {
 	reader                reader
 }
 
-// start runs a job, and then records what fails.
-func (t *turn) start(ctx context.Context, job func(*upkeep)) {
+// start runs a job and logs its error. It then records what fails, which includes the other kind of job.
+func (t *turn) start(ctx context.Context, job func(*upkeep) error) {
 	u := &t.upkeep
 	recorded := t.state.Upkeep
 	u.busy.Store(true)
 
 	u.running.Go(func() {
-		job(u)
+		if err := job(u); err != nil && ctx.Err() == nil {
+			t.Logger.Warn("the archive keeps growing until this succeeds", zap.Error(err))
+		}
 
 		text := t.misplaced
 		if err := cmp.Or(u.baseErr, u.collectErr); err != nil && ctx.Err() == nil {
 			text = archiving.Text(err.Error())
-			t.Logger.Warn("the archive keeps growing until this succeeds", zap.Error(err))
 		}
 		if text != recorded {
 			_, _ = t.change(ctx, func(s *archiving.State) { s.Upkeep = text }) // the next job repeats it
@@ -84,8 +86,8 @@ func (t *turn) baseDue() bool {
 // startBase writes the base of the last point, and closes its cut.
 func (t *turn) startBase(ctx context.Context, cut archiving.Cut) {
 	at := t.state
-	t.start(ctx, func(u *upkeep) {
-		m, err := t.writeBase(ctx, at, cut)
+	t.start(ctx, func(u *upkeep) error {
+		base, err := t.writeBase(ctx, at, cut)
 		if isDamage(err) {
 			t.reportDamage(ctx, at, err)
 		}
@@ -93,8 +95,8 @@ func (t *turn) startBase(ctx context.Context, cut archiving.Cut) {
 		if err == nil {
 			_, err = t.change(ctx, func(s *archiving.State) {
 				if s.History == at.History {
-					s.BaseTime = m.began.UnixMilli()
-					s.BaseBytes = m.Bytes
+					s.BaseTime = base.Oldest.UnixMilli() // so that old values which it has inherited expire in time
+					s.BaseBytes = base.Bytes
 					s.NewBytes = max(s.NewBytes-at.NewBytes, 0) // points were added while the base was written
 				}
 			})
@@ -111,28 +113,32 @@ func (t *turn) startBase(ctx context.Context, cut archiving.Cut) {
 
 		// The writer's copy of the state shows this base after a round.
 		u.nextBase = time.Now().Add(u.basePause + 2*t.cfg.Every)
+		return u.baseErr
 	})
 }
 
-// writeBase closes the cut, and returns the manifest of a base that has been read back.
-func (t *turn) writeBase(ctx context.Context, at archiving.State, cut archiving.Cut) (*manifest, error) {
+// writeBase closes the cut, and returns a base that has been read back.
+func (t *turn) writeBase(ctx context.Context, at archiving.State, cut archiving.Cut) (base archiving.Base, _ error) {
 	bases := basesOf(at.History)
 	store := t.store.patient(nil)
-	m, err := store.upload(ctx, bases, at.Number, cut.Info(), cut.WriteBase)
+	m, err := store.upload(ctx, bases, at.Number, cut.Info, func(ctx context.Context, w io.Writer) (_ archiving.Written, err error) {
+		base, err = cut.WriteBase(ctx, w, store.archived(at.History, at.Number))
+		return base.Written, err
+	})
 	cut.Close(ctx)
 	if err != nil {
-		return nil, err
+		return base, err
 	}
 
 	if err := store.commit(ctx, bases, m); err != nil {
-		return nil, err
+		return base, err
 	}
 
 	// Older backups are deleted in favor of this one, so check what the store has, and not what was sent.
 	if m, err = store.manifest(ctx, bases, at.Number); err != nil {
-		return nil, err
+		return base, err
 	}
-	return m, store.checkAll(ctx, bases, m)
+	return base, store.checkAll(ctx, bases, m)
 }
 
 func (t *turn) collectIfDue(ctx context.Context) {
@@ -141,10 +147,11 @@ func (t *turn) collectIfDue(ctx context.Context) {
 		return
 	}
 
-	t.start(ctx, func(u *upkeep) {
+	t.start(ctx, func(u *upkeep) error {
 		every := min(t.cfg.Keep/4, maxCollectEvery)
 		u.nextCollect = time.Now().Add(every)
 		u.collectErr = t.pass(ctx, at, every)
+		return u.collectErr
 	})
 }
 

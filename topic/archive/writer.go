@@ -330,6 +330,11 @@ func (t *turn) point(ctx context.Context, cfg archiving.CutConfig) (paused time.
 		}
 	} else {
 		err = t.append(ctx, cut)
+
+		// The cut has moved if a topic was deleted before it was copied.
+		moved := cut.Info()
+		t.paused += moved.Paused - info.Paused
+		info = moved
 	}
 
 	// Advancing the holds lets retention remove records, so the store must have them first.
@@ -363,7 +368,7 @@ func (t *turn) append(ctx context.Context, cut archiving.Cut) error {
 
 	points := pointsOf(t.state.History)
 	store := t.patient(ctx)
-	m, err := store.upload(ctx, points, t.state.Number+1, cut.Info(), cut.Write)
+	m, err := store.upload(ctx, points, t.state.Number+1, cut.Info, cut.Write)
 	if err == nil && m.parts == 0 {
 		store = t.store // a later cut is better, and costs no more
 	}

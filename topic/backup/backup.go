@@ -66,6 +66,9 @@ type Summary struct {
 	// Skipped counts, in a restore, the offsets by which consumer groups were moved forward
 	// because their next record had been removed before the backup.
 	Skipped int64
+	// Deleted lists, sorted, the topics that the last backup left out because they were deleted
+	// while it was written. A name is also in Topics if a new topic has taken it.
+	Deleted []string
 }
 
 // stallTimeout bounds each request, so that a partition without a quorum fails a call

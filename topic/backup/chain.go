@@ -82,6 +82,7 @@ type chain struct {
 	state   state
 	trailer trailer
 	seen    [][]extent // by topic and partition
+	listed  listing    // by the earlier passes of this backup; nil if there are none
 
 	previous frameKey // of the last frame
 	catalog  []string // the queues of that frame's topic
@@ -104,7 +105,9 @@ type extent struct {
 var errMalformed = errors.New("malformed frame")
 
 func (c *chain) summary() Summary {
-	return summarize(&c.header, &c.trailer, c.incremental, c.bytes, c.lost)
+	s := summarize(&c.header, &c.trailer, c.incremental, c.bytes, c.lost)
+	s.Deleted = c.listed.missingFrom(&c.trailer)
+	return s
 }
 
 func summarize(h *header, t *trailer, incremental bool, bytes, lost int64) Summary {
@@ -378,6 +381,12 @@ func (c *chain) begin(h header) error {
 	} else if h.parent != c.header.id {
 		return fmt.Errorf("%w: backup %d, taken at %s, does not continue backup %d, taken at %s", ErrChain,
 			c.archives, h.time.UTC().Format(time.RFC3339), c.archives-1, c.header.time.UTC().Format(time.RFC3339))
+	}
+
+	if h.id == c.header.id {
+		c.listed.add(&c.header)
+	} else {
+		c.listed = nil
 	}
 
 	c.header = h

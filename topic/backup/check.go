@@ -86,6 +86,9 @@ func (r *restore) preview(ctx context.Context, archives []io.Reader) error {
 
 // checkLast checks c's current backup, which is the last, against the cluster.
 func (r *restore) checkLast(ctx context.Context, c *chain) error {
+	// If c has only the first pass of a restore point, its header also lists topics that a later pass drops.
+	r.last = &c.trailer
+
 	wanted, err := r.selectTopics(c)
 	if err == nil {
 		err = cmp.Or(r.checkNames(&c.trailer), r.firstRefusal())
@@ -103,7 +106,6 @@ func (r *restore) checkLast(ctx context.Context, c *chain) error {
 		}
 	}
 
-	r.last = &c.trailer
 	if err := r.checkState(ctx, c); err != nil {
 		return err
 	}

@@ -31,6 +31,7 @@ type partitionCopy struct {
 	continues bool           // the previous backup has the topic
 	first     storage.Offset // lowest offset of this backup that a restore keeps
 	target    storage.Offset // the copy ends with the first batch that reaches it
+	deleted   error          // not nil if the copy has ended early; see passes.go
 }
 
 func (p *partitionCopy) String() string {
@@ -40,7 +41,7 @@ func (p *partitionCopy) String() string {
 // begin checks that the partition can be continued, and sets the range to copy.
 func (p *partitionCopy) begin(ctx context.Context, start, end storage.Offset) error {
 	at, err := fetch.Resume(ctx, p.w.source, p.Partition, p.end)
-	if err != nil {
+	if err != nil && !p.endsEarly(err) {
 		return wrap(err, "read %v", p)
 	}
 	if kept := min(at.Offset, end); kept < p.end.Offset {
@@ -92,7 +93,7 @@ func (p *partitionCopy) removed(start storage.Offset) error {
 
 func (p *partitionCopy) run(ctx context.Context) error {
 	log := p.open()
-	for p.end.Offset < p.target {
+	for p.end.Offset < p.target && p.deleted == nil {
 		if err := ctx.Err(); err != nil {
 			return wrap(err, "read %v", p)
 		}
@@ -104,6 +105,8 @@ func (p *partitionCopy) run(ctx context.Context) error {
 			err = p.removed(out.Start)
 		case errors.Is(err, topic.ErrMissedDelete):
 			err = fmt.Errorf("%w: tombstones of %v after offset %d were removed before they were backed up", ErrGap, p, p.end.Offset)
+		case p.endsEarly(err):
+			err = nil
 		case err != nil:
 			err = wrap(err, "read %v", p)
 		default:
@@ -145,13 +148,18 @@ func (p *partitionCopy) write(got tap.Read) error {
 	}
 
 	p.target = max(p.target, got.Clean)
-	batches, end, err := clip(got.Batches, p.end.Offset, p.target)
+	p.end.Guard = got.Next.Guard
+	return p.writeBatches(got.Batches)
+}
+
+// writeBatches writes the records in data from the copy's position up to its target.
+func (p *partitionCopy) writeBatches(data []byte) error {
+	batches, end, err := clip(data, p.end.Offset, p.target)
 	if err != nil {
 		return wrap(err, "read %v", p)
 	}
 
 	p.end.Offset = end
-	p.end.Guard = got.Next.Guard
 	return p.w.out.write(frameBatches, appendNumbers(nil, p.topic, int(p.Index)), batches)
 }
 

@@ -16,6 +16,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/access/cut"
 	"github.com/stelelog/stele/topic/internal/deliver/fetch"
 	"github.com/stelelog/stele/topic/internal/ext"
@@ -110,6 +111,11 @@ func (b *writer) beginAtCut(ctx context.Context) error {
 	if err := c.cut(ctx); err != nil {
 		return err
 	}
+	if b.previous != nil {
+		if err := c.continuePass(ctx); err != nil {
+			return err
+		}
+	}
 	if err := c.setRanges(ctx, b); err != nil {
 		return err
 	}
@@ -119,7 +125,11 @@ func (b *writer) beginAtCut(ctx context.Context) error {
 // setRanges makes the copies of b end at the cut.
 func (c *cutter) setRanges(ctx context.Context, b *writer) error {
 	return c.runAll(ctx, tasks(b.copies, func(ctx context.Context, p *partitionCopy) error {
-		return p.begin(ctx, c.parts[p.Partition].start, c.parts[p.Partition].end)
+		v := c.parts[p.Partition]
+		if !p.continues {
+			p.end.Epoch = ext.EpochOf(v.term) // begin cannot ask a partition that has been deleted
+		}
+		return p.begin(ctx, v.start, v.end)
 	}))
 }
 
@@ -141,8 +151,22 @@ func (c *cutter) writeHead(b *writer) error {
 	return err
 }
 
-// cut finds a cut, and collects the frames of its state.
+// cut finds a cut, and collects the frames of its state. If a topic is deleted meanwhile, it plans again.
 func (c *cutter) cut(ctx context.Context) error {
+	for plans := 1; ; plans++ {
+		err := c.cutAsPlanned(ctx)
+		if !c.skipsDeleted || !errors.Is(err, topic.ErrTopicDeleted) || plans == maxPlans {
+			return err
+		}
+
+		c.frames = nil
+		if err := c.plan(ctx); err != nil {
+			return err
+		}
+	}
+}
+
+func (c *cutter) cutAsPlanned(ctx context.Context) error {
 	if err := c.find(ctx); err != nil {
 		return err
 	}

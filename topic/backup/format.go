@@ -64,6 +64,8 @@ import (
 // restored. The offsets of a partition's batches rise. Offsets are missing only in a
 // topic that is or was compacted, or below the partition's start.
 //
+// A backup whose id is also its parent id is a further pass of the one before it; see passes.go.
+//
 // A Cursor is unpadded URL-safe base64 of: version (1) | end body | crc32c of both (4).
 const (
 	magic    = "STELEBAK"

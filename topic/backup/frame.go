@@ -21,6 +21,9 @@ type frameWriter struct {
 	buf     []byte
 	sum     uint32
 	size    int64
+	// withheld holds the end of an incomplete backup, until the first frame of the next pass is written with it.
+	// A file whose writer stops between two passes is then truncated, and cannot pass for a complete backup.
+	withheld []byte
 }
 
 // write writes a frame whose body is the concatenation of parts.
@@ -28,6 +31,26 @@ func (f *frameWriter) write(kind frameKind, parts ...[]byte) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 
+	b := f.encode(kind, parts...)
+	if f.withheld != nil {
+		b = append(f.withheld, b...)
+		f.withheld = nil
+	}
+
+	written, err := f.w.Write(b)
+	if err == nil && written < len(b) {
+		err = io.ErrShortWrite
+	}
+	return wrap(err, "write the backup")
+}
+
+// withhold is like write, but leaves the frame to the next pass. It must not be called concurrently.
+func (f *frameWriter) withhold(kind frameKind, body []byte) {
+	f.withheld = bytes.Clone(f.encode(kind, body))
+}
+
+// encode returns the next frame, which is valid until the next call.
+func (f *frameWriter) encode(kind frameKind, parts ...[]byte) []byte {
 	b := f.buf[:0]
 	n := 0
 	if f.size == 0 {
@@ -43,13 +66,8 @@ func (f *frameWriter) write(kind frameKind, parts ...[]byte) error {
 
 	f.sum = codec.UpdateChecksum(f.sum, b)
 	f.buf = binary.LittleEndian.AppendUint32(b, f.sum)
-
-	written, err := f.w.Write(f.buf)
-	f.size += int64(written)
-	if err == nil && written < len(f.buf) {
-		err = io.ErrShortWrite
-	}
-	return wrap(err, "write the backup")
+	f.size += int64(len(f.buf))
+	return f.buf
 }
 
 // A frameReader reads one backup.

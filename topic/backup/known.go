@@ -21,6 +21,7 @@ type headOnly struct{ discard }
 func (headOnly) state() error { return errHeadRead }
 
 // readHead returns the header, state and end of a chain's last backup, without reading its records.
+// If that backup has several passes, the header and the state are those of the first.
 func readHead(known *archiving.Chain) (*chain, error) {
 	r := known.Head()
 	defer r.Close()

@@ -182,7 +182,9 @@ func (r *restore) fill(ctx context.Context, archives []io.Reader) error {
 	if err := cmp.Or(r.checkNames(&r.chain.trailer), r.firstRefusal()); err != nil {
 		return err
 	}
-	if r.last == nil { // otherwise preview has checked it
+
+	// Otherwise preview has checked the state. Of a restore point, it sees only the first pass.
+	if r.last == nil || r.chain.listed != nil {
 		if err := r.checkState(ctx, &r.chain); err != nil {
 			return err
 		}

@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -17,7 +18,6 @@ import (
 	"github.com/stelelog/stele/topic/internal/access/archiving"
 	"github.com/stelelog/stele/topic/internal/access/cut"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/store/postponed"
 )
 
 // copiesAtOnce is how many partitions a series copies at a time.
@@ -53,50 +53,62 @@ func newSeries(ctx context.Context, node *stele.Node) (archiving.Series, error) 
 // seriesCut implements archiving.Cut. Its cutter's writer only plans.
 type seriesCut struct {
 	cutter
-	cfg   archiving.CutConfig
-	since trailer
-	info  archiving.CutInfo
+	series *cutSeries
+	cfg    archiving.CutConfig
+	since  trailer           // the end of the previous point, or of the previous pass
+	info   archiving.CutInfo // keeps the ID of the first cut, which all that is written has
 }
 
 func (s *cutSeries) Cut(ctx context.Context, cfg archiving.CutConfig) (_ archiving.Cut, err error) {
-	c := &seriesCut{cfg: cfg}
+	c := &seriesCut{series: s, cfg: cfg}
 	if c.since, err = parseCursor(Cursor(cfg.Since)); err != nil {
 		return nil, err
 	}
 
-	c.writer = &writer{
-		cluster:  s.cluster,
-		restarts: map[string]bool{},
-		exclude:  cfg.Exclude,
-	}
-	if err := c.startHeader(ctx); err != nil {
+	if err := c.take(ctx); err != nil {
+		c.Close(ctx)
 		return nil, err
 	}
-	if !cfg.Base {
+	return c, nil
+}
+
+// take finds a cut after c.since. The holds of an earlier cut must have been closed.
+func (c *seriesCut) take(ctx context.Context) error {
+	s := c.series
+	c.cutter = cutter{paused: c.paused}
+	c.writer = &writer{
+		cluster:      s.cluster,
+		restarts:     map[string]bool{},
+		exclude:      c.cfg.Exclude,
+		skipsDeleted: true,
+	}
+	if err := c.startHeader(ctx); err != nil {
+		return err
+	}
+	if !c.cfg.Base {
 		c.writer.since = c.since
 	}
 
 	c.known = &snapshots{Survey: s.source.Archiving.NewSurvey(), earlier: s.last, used: map[snapshotKey]knownSnapshot{}}
-	if cfg.Lease || cfg.Base {
+	if c.cfg.Lease || c.cfg.Base {
 		c.holds = c.startHolds(ctx, &c.header)
 	}
 
-	if err = c.plan(ctx); err == nil {
-		err = c.cut(ctx)
+	if err := c.plan(ctx); err != nil {
+		return err
 	}
-	if err != nil {
-		c.Close(ctx)
-		return nil, err
+	if err := c.cut(ctx); err != nil {
+		return err
 	}
 
 	s.last = c.known.used
 	c.describe()
-	return c, nil
+	return nil
 }
 
 func (c *seriesCut) describe() {
 	c.info = archiving.CutInfo{
-		ID:     c.header.id,
+		ID:     cmp.Or(c.info.ID, archiving.ID(c.header.id)),
 		Began:  c.header.time,
 		Ended:  time.UnixMilli(c.Time.Now().UnixMilli() + 1),
 		Paused: c.paused,
@@ -129,71 +141,117 @@ func (c *seriesCut) Info() archiving.CutInfo { return c.info }
 func (c *seriesCut) Close(ctx context.Context) {
 	if c.holds != nil {
 		c.holds.close(ctx)
+		c.holds = nil
 	}
 }
 
 func (c *seriesCut) Write(ctx context.Context, w io.Writer) (archiving.Written, error) {
-	b, err := c.newWriter(ctx, w, c.since, map[string]bool{})
-	var missed map[string]bool
+	missed := map[string]bool{}
+	all, err := writePasses(func(previous *writer) (*writer, error) {
+		if previous != nil {
+			c.Close(ctx)
+			c.since = previous.trailer
+			if err := c.take(ctx); err != nil {
+				return nil, err
+			}
+		}
+
+		b, restarted, err := c.newIncrement(ctx, w)
+		if err != nil {
+			return nil, err
+		}
+		maps.Copy(missed, restarted)
+		if previous != nil {
+			b.out.withheld = previous.out.withheld
+		}
+
+		if err := c.writeHead(b); err != nil {
+			return nil, err
+		}
+		return b, b.finish(ctx, copiesAtOnce)
+	})
+	if err != nil {
+		return archiving.Written{}, err
+	}
+
+	return archiving.Written{
+		Cursor: string(all.last.trailer.cursor()),
+		Bytes:  all.bytes,
+		Lost:   all.lost,
+		Missed: slices.Sorted(maps.Keys(missed)),
+	}, nil
+}
+
+// newIncrement returns a writer of the records between c.since and the cut, and the topics that start over in it
+// because they have lost tombstones.
+func (c *seriesCut) newIncrement(ctx context.Context, w io.Writer) (b *writer, missed map[string]bool, err error) {
+	b, err = c.newWriter(ctx, w, c.since, map[string]bool{})
 	if err == nil && c.holds != nil {
 		missed, err = b.missedDeletes(ctx)
 	}
 
 	// An increment without its tombstones would restore deleted keys, so such a topic is copied in full.
 	if len(missed) > 0 && err == nil {
-		restarts := maps.Clone(missed)
-		for _, t := range c.topics { // a store cannot outlive its topic in a restore
-			restarts[postponed.TopicOf(t.Incarnation)] = missed[t.Name]
+		for i, t := range b.topics {
+			if missed[t.Name] {
+				b.restart(i)
+			}
 		}
-		b, err = c.newWriter(ctx, w, c.since, restarts)
+		b, err = c.newWriter(ctx, w, c.since, b.restarts)
 	}
 	if err != nil {
-		return archiving.Written{}, err
+		return nil, nil, err
 	}
 
 	// A copy releases the leases as it goes, and a base still needs them.
 	if !c.cfg.Base {
 		b.holds = c.holds
 	}
-
-	written, err := c.write(ctx, b)
-	written.Missed = slices.Sorted(maps.Keys(missed))
-	return written, err
+	return b, missed, nil
 }
 
-func (c *seriesCut) WriteBase(ctx context.Context, w io.Writer) (archiving.Written, error) {
+func (c *seriesCut) WriteBase(ctx context.Context, w io.Writer, archived archiving.Archived) (archiving.Base, error) {
 	b, err := c.newWriter(ctx, w, trailer{}, nil)
 	if err != nil {
-		return archiving.Written{}, err
+		return archiving.Base{}, err
 	}
 	b.holds = c.holds
-	return c.write(ctx, b)
+
+	var base archiving.Base
+	if err = c.writeHead(b); err == nil {
+		err = b.copyAll(ctx, copiesAtOnce)
+	}
+	if err == nil {
+		base.Oldest, err = b.refill(ctx, archived)
+	}
+	if err == nil {
+		err = b.end()
+	}
+
+	base.Cursor = string(b.trailer.cursor())
+	base.Bytes = b.out.size
+	base.Lost = b.lost.Load()
+	return base, err
 }
 
 // newWriter returns a writer of the records between since and the cut. It moves no lease.
 func (c *seriesCut) newWriter(ctx context.Context, w io.Writer, since trailer, restarts map[string]bool) (*writer, error) {
 	b := &writer{
-		cluster:  c.cluster,
-		cfg:      Config{AcceptLoss: c.holds != nil},
-		out:      frameWriter{w: w, version: version2},
-		since:    since,
-		restarts: restarts,
-		topics:   c.topics,
-		header:   c.header,
+		cluster:      c.cluster,
+		cfg:          Config{AcceptLoss: c.holds != nil},
+		out:          frameWriter{w: w, version: version2},
+		since:        since,
+		restarts:     restarts,
+		topics:       c.topics,
+		header:       c.header,
+		skipsDeleted: true,
 	}
+	b.header.id = archiveID(c.info.ID)
 	b.header.topics = slices.Clone(b.header.topics)
 	if err := b.continueTopics(); err != nil {
 		return nil, err
 	}
 	return b, c.setRanges(ctx, b)
-}
-
-func (c *seriesCut) write(ctx context.Context, b *writer) (archiving.Written, error) {
-	err := c.writeHead(b)
-	if err == nil {
-		err = b.finish(ctx, copiesAtOnce)
-	}
-	return archiving.Written{Cursor: string(b.trailer.cursor()), Bytes: b.out.size, Lost: b.lost.Load()}, err
 }
 
 // missedDeletes returns the topics that have lost tombstones since the previous backup. The leases keep

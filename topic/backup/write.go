@@ -1,7 +1,6 @@
 package backup
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -43,13 +42,17 @@ type Config struct {
 // Until records are copied, Write keeps Retention.Age, compaction and DeleteRecords from
 // removing them. If the node crashes, that ends after five minutes.
 //
+// If a topic is deleted before it has been copied, Write goes on to a later cut, which lacks the
+// topic, and names it in Summary.Deleted. That copies what was written in the meantime. The deletion
+// is an error if Config.Topics names the topic, or below cluster version 6.
+//
 // Errors include ErrGap, ErrRecreated, stele.ErrTopicNotFound, stele.ErrTopicDeleted,
 // *stele.InvalidError and those of w.
 //
 // Batches keep their producer's compression. A client that may not restore cannot record the time of
 // the backup for the cluster's metric, and logs a warning.
 func Write(ctx context.Context, node *stele.Node, w io.Writer, cfg Config) (_ Summary, err error) {
-	since, err := parseCursor(cfg.Since)
+	parent, err := parseCursor(cfg.Since)
 	if err != nil {
 		return Summary{}, err
 	}
@@ -65,13 +68,35 @@ func Write(ctx context.Context, node *stele.Node, w io.Writer, cfg Config) (_ Su
 	ctx, end := node.Internals().Bind(ctx)
 	defer end(&err)
 
-	b := writer{cluster: c, cfg: cfg, out: frameWriter{w: w, version: version1}, since: since}
-	if err := b.run(ctx); err != nil {
+	// A later pass may have to start a recreated topic over, which needs version 3 of the format.
+	skipsDeleted := len(cfg.Topics) == 0 && c.Meta.Require(since.Archive) == nil
+
+	all, err := writePasses(func(previous *writer) (*writer, error) {
+		b := &writer{
+			cluster:      c,
+			cfg:          cfg,
+			out:          frameWriter{w: w, version: version1},
+			parent:       parent,
+			skipsDeleted: skipsDeleted,
+		}
+		if previous == nil {
+			b.since = parent
+		} else {
+			b.previous = &previous.trailer
+			b.out.withheld = previous.out.withheld
+		}
+		return b, b.run(ctx)
+	})
+	if err != nil {
 		return Summary{}, withoutEffect(err)
 	}
 
+	b := all.last
 	c.noteSuccess(ctx, b.header.time)
-	return summarize(&b.header, &b.trailer, cfg.Since != "", b.out.size, b.lost.Load()), nil
+
+	s := summarize(&b.header, &b.trailer, cfg.Since != "", all.bytes, all.lost)
+	s.Deleted = all.listed.missingFrom(&b.trailer)
+	return s, nil
 }
 
 // noteSuccess records a backup for the cluster's metrics. The backup is valid without that.
@@ -94,6 +119,11 @@ type writer struct {
 	// restarts, if not nil, lists topics that start over. So do those that were recreated.
 	restarts map[string]bool
 	exclude  status.Exclusions
+
+	// See passes.go for these fields. Only Write sets the last two.
+	skipsDeleted bool     // the deletion of a topic ends only its own copies
+	parent       trailer  // the end that Config.Since names
+	previous     *trailer // the end of the pass before; nil in the first
 
 	topics  []metastore.Topic // sorted by name
 	copies  []*partitionCopy  // by topic and partition
@@ -134,23 +164,34 @@ func (b *writer) isCut() bool { return b.out.version >= version2 }
 
 // finish copies the records, from a number of partitions at a time, and ends the backup.
 func (b *writer) finish(ctx context.Context, atOnce int) error {
-	// Retention.Bytes ignores holds, so its topics cannot wait.
-	limit := func(p *partitionCopy) int64 { return min(b.topics[p.topic].Config.Retention.Bytes, 1) }
-	slices.SortStableFunc(b.copies, func(p, q *partitionCopy) int { return cmp.Compare(limit(q), limit(p)) })
+	if err := b.copyAll(ctx, atOnce); err != nil {
+		return err
+	}
+	return b.end()
+}
+
+func (b *writer) copyAll(ctx context.Context, atOnce int) error {
+	b.sortCopies()
 
 	copies, ctx := errgroup.WithContext(ctx)
 	copies.SetLimit(atOnce)
 	for _, p := range b.copies {
 		copies.Go(func() error { return p.run(ctx) })
 	}
-	if err := copies.Wait(); err != nil {
-		return err
-	}
+	return copies.Wait()
+}
 
+// end writes the loss and the trailer.
+func (b *writer) end() error {
 	if lost := b.lost.Load(); lost > 0 && b.isCut() {
 		if err := b.out.write(frameLost, appendNumbers(nil, lost)); err != nil {
 			return err
 		}
+	}
+
+	if b.incomplete() != nil {
+		b.out.withhold(frameEnd, b.trailer.encode())
+		return nil
 	}
 	return b.out.write(frameEnd, b.trailer.encode())
 }

@@ -69,8 +69,17 @@ func runBackup(ctx context.Context, args []string, con console) error {
 		})
 
 		if err == nil {
-			err = f.show(written{*out, append([]string{}, s.Topics...), s.Bytes, uint64(s.Lost)}, "wrote %s to %s (%d bytes)\n",
-				api.Plural(len(s.Topics), "topic", "topics"), *out, s.Bytes)
+			result := written{
+				File:    *out,
+				Topics:  append([]string{}, s.Topics...),
+				Bytes:   s.Bytes,
+				Lost:    uint64(s.Lost),
+				Deleted: s.Deleted,
+			}
+			err = f.show(result, "wrote %s to %s (%d bytes)\n", api.Plural(len(s.Topics), "topic", "topics"), *out, s.Bytes)
+		}
+		if len(s.Deleted) > 0 {
+			fmt.Fprintf(con.err, "left out because they were deleted during the backup: %s\n", strings.Join(s.Deleted, ", "))
 		}
 		if s.Lost > 0 {
 			fmt.Fprintf(con.err, "%d records were removed before they were copied\n", s.Lost)
@@ -81,10 +90,11 @@ func runBackup(ctx context.Context, args []string, con console) error {
 
 // written is the result of backup.
 type written struct {
-	File   string   `json:"file"`
-	Topics []string `json:"topics"`
-	Bytes  int64    `json:"bytes"`
-	Lost   uint64   `json:"lost"` // records that were removed before they were copied
+	File    string   `json:"file"`
+	Topics  []string `json:"topics"`
+	Bytes   int64    `json:"bytes"`
+	Lost    uint64   `json:"lost"`              // records that were removed before they were copied
+	Deleted []string `json:"deleted,omitempty"` // topics that were left out because they were deleted meanwhile
 }
 
 const restoreAbout = `

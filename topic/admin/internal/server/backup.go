@@ -99,8 +99,17 @@ func (s *Server) backup(_ context.Context, w http.ResponseWriter, r *http.Reques
 
 	ctx, cancel := s.untilStop(r)
 	defer cancel()
+
+	// The request was authorized for the topics of that moment, and a backup may go on to newer ones.
 	out := &transfer{w: w}
-	_, err = backup.Write(ctx, s.node, out, backup.Config{
+	checked := &archiving.CheckedWriter{Writer: out, Check: func(topic string) error {
+		if s.gate.Restricts() {
+			return s.gate.Check(ctx, asUser(r, permit.Of(permit.View, topic)))
+		}
+		return nil
+	}}
+
+	_, err = backup.Write(ctx, s.node, checked, backup.Config{
 		Topics:     in.Topics,
 		AcceptLoss: in.AcceptLoss,
 		Since:      backup.Cursor(since),

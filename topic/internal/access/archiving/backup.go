@@ -55,10 +55,24 @@ type CutConfig struct {
 type Cut interface {
 	Info() CutInfo
 	// Write writes the backup that continues CutConfig.Since. A topic that cannot be continued starts over.
+	// If a topic is deleted before it is copied, Write moves the cut, which changes all of Info but the ID.
 	Write(context.Context, io.Writer) (Written, error)
 	// WriteBase, after Write, writes a full backup that the next increment continues equally well.
-	WriteBase(context.Context, io.Writer) (Written, error)
+	// It reads from the archive the topics that are deleted before it has copied them.
+	WriteBase(context.Context, io.Writer, Archived) (Base, error)
 	Close(context.Context)
+}
+
+// Archived returns the backups up to the one that Cut.Write has written. It may leave out the first ones, as long
+// as needed reports false for their cursors. The caller must close the chain.
+type Archived func(ctx context.Context, needed func(cursor string) bool) (*Chain, error)
+
+// A Base describes a full backup.
+type Base struct {
+	Written
+	// Oldest is the time of the cut, unless a compacted topic was read from the archive. It is then the time of
+	// the oldest backup that supplied records, which may have values that compaction has removed since.
+	Oldest time.Time
 }
 
 // CutInfo describes a Cut.
@@ -90,6 +104,14 @@ type Chain struct {
 	// concurrent use, and are set only for a restore.
 	Size   func() int64
 	Outage func() error
+}
+
+// A CheckedWriter receives a backup on behalf of a user. Package backup takes it as an io.Writer.
+type CheckedWriter struct {
+	io.Writer
+	// Check is called for each topic that was created after the backup began, before the backup includes it.
+	// An error ends the backup.
+	Check func(topic string) error
 }
 
 // RestorePatience is how long a restore that has begun to copy waits for its store. It is finite, so that a

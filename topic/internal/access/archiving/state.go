@@ -37,7 +37,7 @@ type State struct {
 	// its cut, so a copy of the cluster that knows an ID also has that point's records.
 	Pending []ID
 
-	BaseTime            int64 // of the last full backup; 0 once the store is known to be damaged
+	BaseTime            int64 // Base.Oldest of the last full backup; 0 once the store is known to be damaged
 	BaseBytes, NewBytes int64 // its size, and that of the increments since
 
 	Lost, Breaks uint64 // records that the archive missed, and how often it missed anything
