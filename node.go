@@ -158,7 +158,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 		GrowBallast:     growBallast,
 	})
 	if err != nil {
-		return nil, startup.WithOutcome(cfg.withGrowthAdvice(err))
+		return nil, startup.WithOutcome(cfg.withNameAdvice(err))
 	}
 
 	n := &Node{

@@ -83,7 +83,7 @@ func SurveyDir(cfg Config) (Survey, error) {
 	cfg = cfg.withDefaults()
 	s, err := recovery.Survey(cfg.offlineStorage())
 	if err != nil {
-		return Survey{}, startup.WithOutcome(fmt.Errorf("stele: survey of %s: %w", cfg.Dir, err))
+		return Survey{}, startup.WithOutcome(fmt.Errorf("stele: survey of %s: %w", cfg.Dir, cfg.withNameAdvice(err)))
 	}
 	return s, nil
 }
@@ -121,7 +121,7 @@ func PlanRecovery(surveys ...Survey) (*RecoveryPlan, error) {
 // wait until the topic is deleted.
 func ApplyRecovery(cfg Config, plan *RecoveryPlan) error {
 	cfg = cfg.withDefaults()
-	return recovery.Apply(cfg.offlineStorage(), plan)
+	return cfg.withNameAdvice(recovery.Apply(cfg.offlineStorage(), plan))
 }
 
 // Salvaged describes a partition in which [Salvage] has replaced records.
@@ -146,7 +146,7 @@ func Salvage(cfg Config) ([]Salvaged, error) {
 		store, err = storage.Open(cfg.offlineStorage())
 	}
 	if err != nil {
-		return nil, startup.WithOutcome(fmt.Errorf("stele: salvage %s: %w", cfg.Dir, err))
+		return nil, startup.WithOutcome(fmt.Errorf("stele: salvage %s: %w", cfg.Dir, cfg.withNameAdvice(err)))
 	}
 
 	all, err := topic.Salvage(store)
