@@ -1,6 +1,7 @@
 package stele
 
 import (
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -36,4 +37,36 @@ func TestADirectoryWithAnotherNameSaysWhichNameToSet(t *testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, node.Close(t.Context()))
 	})
+}
+
+func TestOpenForgivesOnlyAParentThatCannotBeSynced(t *testing.T) {
+	for _, c := range []struct {
+		dir   string
+		errno syscall.Errno
+		opens bool
+	}{
+		{"/mnt", syscall.EINVAL, true},
+		{"/mnt", syscall.EROFS, true},
+		{"/mnt", syscall.EIO, false},
+		{"/mnt/data", syscall.EINVAL, false},
+	} {
+		virtual.Test(t, func(t *testing.T) {
+			fs := simfs.New(1)
+			require.NoError(t, fs.MkdirAll("/mnt/data", 0o755))
+			fs.SetHook(func(op simfs.Op) error {
+				if op.Kind == simfs.OpSyncDir && op.Path == c.dir {
+					return c.errno
+				}
+				return nil
+			})
+
+			node, err := Open(t.Context(), Config{Dir: "/mnt/data", FS: fs})
+			if !c.opens {
+				require.ErrorIs(t, err, c.errno, c.dir)
+				return
+			}
+			require.NoError(t, err)
+			require.NoError(t, node.Close(t.Context()))
+		})
+	}
 }

@@ -228,8 +228,8 @@ func makeDirs(fsys FS, dir string) error {
 	return nil
 }
 
-// syncParent makes the name of path durable. It ignores permission errors: the parent of a
-// mount point may be inaccessible, and is the operator's responsibility.
+// syncParent makes the name of path durable. It ignores a parent that cannot be synced at
+// all, as that of a mount point may be.
 func syncParent(fsys FS, path string) error {
 	parent := fsys.PathDir(path)
 	if parent == path {
@@ -237,7 +237,7 @@ func syncParent(fsys FS, path string) error {
 	}
 
 	err := fsync.Dir(fsys, parent)
-	if errors.Is(err, fs.ErrPermission) {
+	if fsync.IsImpossible(err) {
 		return nil
 	}
 	return err

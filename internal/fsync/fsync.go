@@ -5,6 +5,8 @@ package fsync
 import (
 	"bytes"
 	"errors"
+	"io/fs"
+	"syscall"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
@@ -44,4 +46,14 @@ func Dir(fsys vfs.FS, path string) error {
 		return err
 	}
 	return errors.Join(d.Sync(), d.Close())
+}
+
+// IsImpossible reports whether an error from syncing a directory means that this process can never sync it. Either it
+// may not open the directory, or the file system has no sync, like squashfs and autofs.
+//
+// Ignore such an error only for the parent of a directory that the operator has provided. That directory may be a
+// mount point, whose name is the operator's responsibility.
+func IsImpossible(err error) bool {
+	unsupported := errors.Is(err, syscall.EINVAL) || errors.Is(err, syscall.EROFS) || errors.Is(err, errors.ErrUnsupported)
+	return unsupported || errors.Is(err, fs.ErrPermission)
 }

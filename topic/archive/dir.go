@@ -19,6 +19,7 @@ import (
 
 	"github.com/stelelog/stele/internal/durable"
 	"github.com/stelelog/stele/internal/fileowner"
+	"github.com/stelelog/stele/internal/fsync"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -109,7 +110,7 @@ func (d *dir) Create(_ context.Context, key string, data []byte) error {
 	for folder := path; folder != filepath.Dir(d.root) && folder != filepath.Dir(folder); {
 		folder = filepath.Dir(folder)
 		err := durable.SyncDir(folder)
-		foreignParent := folder == filepath.Dir(d.root) && errors.Is(err, fs.ErrPermission)
+		foreignParent := folder != d.root && folder == filepath.Dir(d.root) && fsync.IsImpossible(err)
 		if err != nil && !foreignParent {
 			return err
 		}

@@ -8,6 +8,9 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele/internal/durable"
+	"github.com/stelelog/stele/internal/testkit/platform"
 )
 
 // Points written below an empty mount point would be hidden by the next mount, and break the chain. An
@@ -52,4 +55,14 @@ func TestDirTellsWhatCanNeverWork(t *testing.T) {
 		require.NotErrorIs(t, err, fs.ErrExist)
 		require.NotErrorIs(t, err, fs.ErrNotExist)
 	}
+}
+
+// Like squashfs and autofs, procfs cannot sync a directory. Here it is the parent of an ordinary one.
+func TestDirForgivesAParentThatCannotBeSynced(t *testing.T) {
+	platform.NeedLinux(t)
+	t.Chdir(t.TempDir())
+	require.ErrorIs(t, durable.SyncDir("/proc/self"), syscall.EINVAL)
+
+	require.NoError(t, Dir("/proc/self/cwd").Create(t.Context(), "h/1", []byte("one")))
+	require.FileExists(t, "h/1")
 }
