@@ -123,7 +123,8 @@ func (s *server) serveConn(socket net.Conn) {
 	}
 	c.end = func(err error) {
 		if errors.As(err, new(protocolError)) && ctx.Err() == nil {
-			s.log.Warn("closing a connection", zap.Stringer("client", c.identity.Addr), zap.Error(err))
+			log := s.failures.ofClient(c.identity.Addr, err.Error())
+			log.Warn("closing a connection", zap.Stringer("client", c.identity.Addr), zap.Error(err))
 		}
 		cancel()
 	}

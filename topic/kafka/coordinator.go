@@ -306,7 +306,7 @@ func (k *coordinator) keep(g *liveGroup, holder groupstate.MemberID) {
 
 	k.update(g, func() { g.remove(time.Now(), code, everyone) })
 	if k.lifetime.Err() == nil {
-		k.log.Warn("cannot coordinate a consumer group", zap.String("group", g.name), zap.Error(err))
+		k.failures.of(g.name, err.Error()).Warn("cannot coordinate a consumer group", zap.String("group", g.name), zap.Error(err))
 	}
 }
 
@@ -345,7 +345,7 @@ func (k *coordinator) publish(name string, previous groupstate.MemberID, roster 
 		_, err = k.call(ctx, r)
 	}
 	if errors.Is(err, groupstate.ErrLimit) && len(roster.Clients) > 0 {
-		k.log.Warn("the members of a consumer group are too large to store, and must rejoin if this node fails",
+		k.failures.of(name, err.Error()).Warn("the members of a consumer group are too large to store, and must rejoin if this node fails",
 			zap.String("group", name), zap.Int("bytes", roster.Size()))
 		r.Roster = roster.WithoutClients()
 		_, err = k.call(ctx, r)

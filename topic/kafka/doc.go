@@ -69,5 +69,6 @@
 //
 // Responses keep the order of a connection's requests. Commits that wait on one connection are stored
 // together, and a heartbeat renews its session as soon as it arrives. Refused connections and protocol
-// violations are logged as warnings, at most 10 of a kind per minute.
+// violations are logged as warnings, at most 10 of a kind per minute. The first of each client host and
+// cause in a minute is logged in addition, for up to 100 hosts and three causes each.
 package kafka

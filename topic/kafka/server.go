@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"go.uber.org/zap"
-	"go.uber.org/zap/zapcore"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/adapter"
@@ -89,7 +88,8 @@ type server struct {
 	env      ext.Env
 	cluster  storage.ClusterID
 	replicas func() []topic.PartitionStatus // the local ones
-	log      *zap.Logger
+	log      *zap.Logger                    // limits each message
+	failures *failureLog
 
 	lifetime context.Context
 	running  sync.WaitGroup
@@ -118,18 +118,16 @@ type server struct {
 
 func newServer(node *stele.Node, parts adapter.Parts, cfg Config) *server {
 	host := parts.Topics.Internals()
-	log := host.Env().Logger.Named("kafka")
+	failures := newFailureLog(host.Env().Logger.Named("kafka"))
 	s := &server{
-		cfg:      cfg,
-		node:     node,
-		host:     host,
-		env:      host.Env(),
-		cluster:  parts.Cluster,
-		replicas: parts.Topics.Status,
-		// Clients decide how often there is something to log.
-		log: log.WithOptions(zap.WrapCore(func(c zapcore.Core) zapcore.Core {
-			return zapcore.NewSamplerWithOptions(c, time.Minute, 10, 0)
-		})),
+		cfg:         cfg,
+		node:        node,
+		host:        host,
+		env:         host.Env(),
+		cluster:     parts.Cluster,
+		replicas:    parts.Topics.Status,
+		log:         failures.limited,
+		failures:    failures,
 		directory:   newDirectory(host),
 		producers:   newProducerIDs(host.Env().Meta, parts.Cluster),
 		requests:    newMemory(cfg.MemoryBytes / 8 * 3),
@@ -185,7 +183,8 @@ func (s *server) serve(ctx context.Context, l net.Listener, closeListener func()
 
 		pause = backoff.Request{}
 		if open.Load() >= int64(s.cfg.MaxConnections) {
-			s.log.Warn("too many connections", zap.Stringer("client", c.RemoteAddr()), zap.Int("limit", s.cfg.MaxConnections))
+			const message = "too many connections"
+			s.failures.ofClient(c.RemoteAddr(), message).Warn(message, zap.Stringer("client", c.RemoteAddr()), zap.Int("limit", s.cfg.MaxConnections))
 			s.env.Problems.Note(problem.KafkaCrowded, problem.Subject{Node: s.node.Name()}, fmt.Sprintf("the limit is %d", s.cfg.MaxConnections))
 			_ = c.Close()
 			continue

@@ -77,5 +77,6 @@ func (c *call) consumerHeartbeat(_ context.Context, _ *kmsg.ConsumerGroupHeartbe
 
 // warn logs a refusal that the client may not show.
 func (c *call) warn(message string, fields ...zap.Field) {
-	c.log.Warn(message, append(fields, zap.Stringer("client", c.identity.Addr), zap.String("client_id", fmt.Sprintf("%.200s", c.clientID)))...)
+	log := c.failures.ofClient(c.identity.Addr, message)
+	log.Warn(message, append(fields, zap.Stringer("client", c.identity.Addr), zap.String("client_id", fmt.Sprintf("%.200s", c.clientID)))...)
 }
