@@ -63,7 +63,25 @@ func cgroupLimit(root fs.FS) (l Limit) {
 					l = l.lower(bytes, path.Join("/", dir, file))
 				}
 			}
+
+			if controllers == "memory" {
+				stat := path.Join(dir, "memory.stat")
+				l = l.lower(hierarchicalLimit(root, stat), path.Join("/", stat))
+			}
 		}
 	}
 	return l
+}
+
+// hierarchicalLimit returns the limit in a memory.stat file of cgroup version 1, or 0. It includes the
+// ancestors that a container cannot see, such as the cgroup of an ECS task.
+func hierarchicalLimit(root fs.FS, file string) int64 {
+	text, _ := fs.ReadFile(root, file)
+	for line := range strings.Lines(string(text)) {
+		if value, ok := strings.CutPrefix(line, "hierarchical_memory_limit "); ok {
+			bytes, _ := strconv.ParseInt(strings.TrimSpace(value), 10, 64) // lower ignores the result of a failure
+			return bytes
+		}
+	}
+	return 0
 }

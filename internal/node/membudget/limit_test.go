@@ -24,6 +24,13 @@ func TestCgroupLimit(t *testing.T) {
 		"v1 container": {"5:cpu,cpuacct:/other\n4:memory:/docker/1\n0::/\n", map[string]string{
 			v1 + "/memory.limit_in_bytes": "1000\n", v1 + "/other/memory.limit_in_bytes": "1\n",
 		}, Limit{1000, v1 + "/memory.limit_in_bytes"}},
+		"v1 ECS task": {"4:memory:/ecs/task/container\n", map[string]string{
+			v1 + "/memory.limit_in_bytes": "9223372036854771712\n",
+			v1 + "/memory.stat":           "cache 1\nhierarchical_memory_limit 1000\nhierarchical_memsw_limit 2000\n",
+		}, Limit{1000, v1 + "/memory.stat"}},
+		"v1 unlimited hierarchy": {"4:memory:/\n", map[string]string{
+			v1 + "/memory.stat": "cache 1\nhierarchical_memory_limit 9223372036854771712\n",
+		}, Limit{}},
 		"v1 unlimited": {"4:memory:/\n", map[string]string{v1 + "/memory.limit_in_bytes": "9223372036854771712\n"}, Limit{}},
 		"malformed":    {"x\n0::/../..\n", map[string]string{v2 + "/memory.max": "-1\n", "/sys/memory.max": "1\n"}, Limit{}},
 	} {
