@@ -2,6 +2,7 @@ package cloudstore
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"io/fs"
@@ -215,4 +216,27 @@ func TestGoogleCredentials(t *testing.T) {
 			requireToken(t, store, "")
 		}
 	})
+}
+
+func TestS3ServerThatDoesNotImplementAHeader(t *testing.T) {
+	needScheme(t, "s3")
+	isolateAWS(t)
+	t.Setenv("AWS_ACCESS_KEY_ID", "test")
+	t.Setenv("AWS_SECRET_ACCESS_KEY", testSecret)
+
+	for message, firstAdvice := range map[string]string{
+		"A header you provided implies functionality that is not implemented": "(an archive needs conditional writes", // Backblaze B2
+		"x-amz-checksum-crc32 is not implemented":                             "(if the server refuses checksums",
+	} {
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			refuse(w, http.StatusNotImplemented, "NotImplemented", message)
+		}))
+		defer server.Close()
+		store, err := archive.Open(t.Context(), "s3://backups/shop?region=local&use_path_style=true&endpoint="+server.URL)
+		require.NoError(t, err)
+
+		err = store.Create(t.Context(), "key", []byte("x"))
+		require.ErrorIs(t, err, errors.ErrUnsupported)
+		require.ErrorContains(t, err, firstAdvice)
+	}
 }

@@ -25,13 +25,21 @@ func httpStatus(err error) int {
 // aboutChecksums matches how servers refuse the checksums that the SDK for S3 sends by default.
 var aboutChecksums = regexp.MustCompile(`(?i)checksum|ContentSHA256|content-sha256|trailer|aws-chunked`)
 
-const checksumAdvice = "if the server refuses checksums, add request_checksum_calculation=when_required to an s3 URL"
+const (
+	checksumAdvice    = "if the server refuses checksums, add request_checksum_calculation=when_required to an s3 URL"
+	conditionalAdvice = "an archive needs conditional writes (If-None-Match), so use another store if the server lacks them"
+)
 
 // writeError is bucketError for a write.
 func writeError(err error) error {
 	status := httpStatus(err)
-	if status == http.StatusNotImplemented || (status == http.StatusBadRequest && aboutChecksums.MatchString(err.Error())) {
+	refused := status == http.StatusNotImplemented || status == http.StatusBadRequest
+
+	switch {
+	case refused && aboutChecksums.MatchString(err.Error()):
 		return fmt.Errorf("%w (%s): %w", errors.ErrUnsupported, checksumAdvice, opaque(err))
+	case status == http.StatusNotImplemented: // the response need not say which header it means
+		return fmt.Errorf("%w (%s; %s): %w", errors.ErrUnsupported, conditionalAdvice, checksumAdvice, opaque(err))
 	}
 	return bucketError(err)
 }
