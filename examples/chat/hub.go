@@ -129,7 +129,7 @@ func (f *follower) readQueue(ctx context.Context, queue <-chan Message) (err err
 	for err == nil {
 		select {
 		case message, open := <-queue:
-			if open && message.ID.Revision <= f.last.Revision {
+			if open && !message.ID.IsAfter(f.last) {
 				continue // it was read from the store
 			}
 			if !open || message.Previous != f.last {

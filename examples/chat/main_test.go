@@ -679,3 +679,28 @@ func TestStreamsTakeAnyNameAndLargeValues(t *testing.T) {
 		require.Len(t, messages, 4)
 	})
 }
+
+func TestAFollowerGetsEveryMessageOfACommit(t *testing.T) {
+	runService(t, 1, 0, func(t *testing.T, s *service) {
+		streams := s.instance(0).rooms.Load().streams
+		first := s.say("lobby", "1")
+		live := s.follow(0, "lobby", first)
+		virtual.Sleep(time.Second) // the follower waits for the hub
+
+		var values [][]byte
+		for _, text := range numbers(2, 4) {
+			values = append(values, fmt.Appendf(nil, `{"text":%q}`, text))
+		}
+		last, err := streams.AppendAll(t.Context(), "lobby", values)
+		require.NoError(t, err)
+		live.expect(t, "2", "3", "4")
+
+		s.say("lobby", "5")
+		live.expect(t, "5")
+		s.follow(0, "lobby", first).expect(t, "2", "3", "4", "5")
+		s.follow(0, "lobby", formatID(ID{Number: 3, Revision: last.Revision})).expect(t, "4", "5")
+
+		_, err = streams.AppendAll(t.Context(), "lobby", nil)
+		require.ErrorIs(t, err, stele.ErrRefused)
+	})
+}

@@ -6,6 +6,8 @@ package main
 //	streams/NAME/000000000002
 //	streams/NAME/~              the head: the number of the last message
 //
+// A message that shares its commit with the message before it cannot know that revision, and has 0 instead.
+//
 // The head never expires, so a stream keeps its place after its messages have. It sorts last, so that a
 // deletion in several steps removes it last.
 
@@ -31,7 +33,7 @@ const (
 
 // ErrGone means that a stream cannot continue after an ID. The follower must start again from Last, which
 // skips the messages that are still stored. A follower that needs them first pages back from that new ID with
-// History, and handles the messages whose Revision is higher than that of its old ID.
+// History, and handles the messages for which IsAfter reports true with its old ID.
 var ErrGone = errors.New("the next messages have expired, or the stream was deleted or restored")
 
 // An ID names a message. The zero ID is the position before a stream's first message.
@@ -42,6 +44,11 @@ type ID struct {
 	// same backup twice reuses revisions too, so IDs can then repeat. For all such cases, see
 	// https://github.com/stelelog/stele/blob/main/docs/key-value.md#recovery-and-restore.
 	Revision kv.Revision
+}
+
+// IsAfter reports whether id was appended after other. The messages of one commit share a revision.
+func (id ID) IsAfter(other ID) bool {
+	return id.Revision > other.Revision || (id.Revision == other.Revision && id.Number > other.Number)
 }
 
 // A Message is an entry of a stream. It continues a follower's stream only if Previous is the follower's last ID.
@@ -86,6 +93,16 @@ func (s *Streams) Last(ctx context.Context, stream string) (ID, error) {
 // Append durably adds a message, and commits the other operations in the same step. Its errors are those of
 // kv.Store.Commit. To make it safe to repeat, pass an operation that creates a key with the request's ID.
 func (s *Streams) Append(ctx context.Context, stream string, value []byte, also ...kv.Op) (ID, error) {
+	return s.AppendAll(ctx, stream, [][]byte{value}, also...)
+}
+
+// AppendAll is like Append for one or more messages, which it adds atomically. It returns the ID of the last.
+func (s *Streams) AppendAll(ctx context.Context, stream string, values [][]byte, also ...kv.Op) (ID, error) {
+	// A head without a new message would get a revision that no follower can reach.
+	if len(values) == 0 {
+		return ID{}, errors.Join(stele.ErrRefused, errors.New("no messages to append"))
+	}
+
 	// The writers of one process take turns, or all but one of their commits would conflict.
 	lock := s.locks[crc32.ChecksumIEEE([]byte(stream))%uint32(len(s.locks))]
 	select {
@@ -101,11 +118,16 @@ func (s *Streams) Append(ctx context.Context, stream string, value []byte, also 
 			return ID{}, err
 		}
 
-		number := last.Number + 1
-		ops := []kv.Op{
-			kv.Put(keyOf(stream, number), fmt.Appendf(nil, "%d %s", last.Revision, value)).WithTTL(s.keep),
-			kv.Put(head, fmt.Append(nil, number)).If(last.Revision),
+		var ops []kv.Op
+		number := last.Number
+		previous := last.Revision
+		for _, value := range values {
+			number++
+			ops = append(ops, kv.Put(keyOf(stream, number), fmt.Appendf(nil, "%d %s", previous, value)).WithTTL(s.keep))
+			previous = 0
 		}
+		ops = append(ops, kv.Put(head, fmt.Append(nil, number)).If(last.Revision))
+
 		revision, err := s.store.Commit(ctx, append(ops, also...)...)
 		if conflict, ok := errors.AsType[*kv.ConflictError](err); ok && conflict.Key == head {
 			continue // a writer on another node was faster
@@ -190,11 +212,15 @@ func keyOf(stream string, number uint64) string {
 	return fmt.Sprintf("%s%012d", prefixOf(stream), number)
 }
 
-// messageOf decodes an entry that Append has written.
+// messageOf decodes an entry that AppendAll has written.
 func messageOf(entry kv.Entry) Message {
 	before, value, _ := bytes.Cut(entry.Value, []byte(" "))
 	previous, _ := strconv.ParseUint(string(before), 10, 64)
 	number, _ := strconv.ParseUint(path.Base(entry.Key), 10, 64)
+	if previous == 0 && number > 1 { // the same commit has written the message before it
+		previous = uint64(entry.Revision)
+	}
+
 	return Message{
 		ID:       ID{Number: number, Revision: entry.Revision},
 		Previous: ID{Number: number - 1, Revision: kv.Revision(previous)},
