@@ -193,6 +193,20 @@ func TestTwoBrowsersChat(t *testing.T) {
 	}
 	tabs[0].Screenshot(filepath.Join(t.ArtifactDir(), "chat.png"))
 
+	// A hidden page closes its stream, and catches up when it is shown again.
+	const setHidden = `Object.defineProperty(document, 'hidden', {value: %t, configurable: true});
+		document.dispatchEvent(new Event('visibilitychange'))`
+	tabs[1].Eval(`EventSource.prototype.close = (close => function() { window.streamClosed = true; close.call(this) })(EventSource.prototype.close); ''`)
+	tabs[1].Eval(fmt.Sprintf(setHidden, true))
+	await(tabs[1], `window.streamClosed === true`, "true")
+
+	texts = append(texts, "while hidden")
+	send(tabs[0], "while hidden")
+	awaitTexts(tabs[0], texts...)
+	awaitTexts(tabs[1], texts[:len(texts)-1]...)
+	tabs[1].Eval(fmt.Sprintf(setHidden, false))
+	awaitTexts(tabs[1], texts...)
+
 	tabs[0].Eval(`window.confirm = () => true; document.getElementById('remove').click()`)
 	awaitTexts(tabs[1])
 	require.Contains(t, tabs[1].Text(), "The room was deleted")
