@@ -46,15 +46,19 @@ type HistoryError struct {
 }
 
 func (e *HistoryError) Error() string {
-	const noDowngrade = "; do not start an older release on this directory (see docs/recovery.md)"
+	// A Stele node chooses new IDs by itself. With the old IDs, an empty directory gets this error again.
+	const (
+		newIDs      = "; a program that uses raftlog alone must also add the node's replicas again, with new IDs"
+		noDowngrade = "; do not start an older release on this directory (see docs/recovery.md)"
+	)
 	if e.Conflict {
 		return fmt.Sprintf("storage: conflicting committed histories: entry %d of %v is different or missing on the leader, node %d, "+
 			"so some node lost synced data; do not delete this directory, which may hold the only copy of acknowledged records: "+
-			"move it away and start the node with an empty one to follow the leader's history"+noDowngrade,
+			"move it away and start the node with an empty one to follow the leader's history"+newIDs+noDowngrade,
 			e.Index, e.Group, e.Peer)
 	}
 	return fmt.Sprintf("storage: data directory was rolled back: it lacks entry %d of %v, which it acknowledged to the leader, node %d "+
-		"(restored snapshot or backup?); move the directory away and start the node with an empty one to rejoin"+noDowngrade,
+		"(restored snapshot or backup?); move the directory away and start the node with an empty one to rejoin"+newIDs+noDowngrade,
 		e.Index, e.Group, e.Peer)
 }
 
