@@ -150,6 +150,7 @@ type counters struct {
 	producer.Stats
 	invalid, served, fetchedLocal, fetchedRemote            atomic.Uint64
 	fills, reclaimedDirs, reclaimedBytes, removed, restored atomic.Uint64
+	expiredUnread                                           atomic.Uint64
 }
 
 // Stats returns the current counters. It does no I/O.

@@ -19,6 +19,12 @@ var Consumers = Table[group.Stats]{
 		func(s group.Stats) uint64 { return s.Expelled }),
 }
 
+// ExpiredUnread covers the gaps that are no error for a consumer group or a topic reader.
+var ExpiredUnread = Table[uint64]{
+	Counter("expired_unread_records_total", "Records older than a new group or topic reader that expired before it got to them.",
+		func(n uint64) uint64 { return n }),
+}
+
 // Handlers covers the node's handlers, by group and topic.
 var Handlers = Table[map[labeled.Key]*status.Handled]{
 	CounterVec("consumer_handled_total", "Calls of consumers' handlers by result, and their dead letters.",

@@ -5,6 +5,7 @@ package tap
 
 import (
 	"context"
+	"sync/atomic"
 
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
@@ -25,6 +26,9 @@ type Source interface {
 	// that the fetcher is already reading from. If so, the caller must call EndExtraRead. Neither blocks.
 	BeginExtraRead() bool
 	EndExtraRead()
+	// ExpiredUnread returns the node's count of the records that were older than a group or topic reader, and
+	// expired while it read.
+	ExpiredUnread() *atomic.Uint64
 }
 
 // A Log reads one partition. It is not safe for concurrent use. All methods but
