@@ -33,28 +33,47 @@ var ConsumerLag = Table[LagStats]{
 
 // LagStats is the snapshot of [ConsumerLag].
 type LagStats struct {
-	groups  map[string]int64
-	topics  map[labeled.Key]uint64
+	groups  map[string]groupLag
+	topics  map[labeled.Key]groupLag
 	unknown int
 }
 
+// A groupLag is the lag of a group, in one topic or in all.
+type groupLag struct {
+	offsets    uint64
+	hasMembers bool
+}
+
+func (l groupLag) plus(other groupLag) groupLag {
+	return groupLag{offsets: l.offsets + other.offsets, hasMembers: l.hasMembers || other.hasMembers}
+}
+
+// rank is higher for a group that needs a series of its own more. Groups with members come first, because the
+// lag of an abandoned group only grows.
+func (l groupLag) rank() uint64 {
+	if l.hasMembers {
+		return 1<<63 | l.offsets
+	}
+	return l.offsets
+}
+
 func (s LagStats) topicSeries(emit Emit) {
-	for k, lag := range labeled.Largest(s.topics, func(lag uint64) uint64 { return lag }, func(a, b uint64) uint64 { return a + b }) {
-		emit(float64(lag), k.Name, k.Topic)
+	for k, lag := range labeled.Largest(s.topics, groupLag.rank, groupLag.plus) {
+		emit(float64(lag.offsets), k.Name, k.Topic)
 	}
 }
 
-// series emits the groups with the most lag, and the sum of the others.
+// series emits the groups with the highest rank, and the sum of the others.
 func (s LagStats) series(emit Emit) {
 	names := slices.SortedFunc(maps.Keys(s.groups), func(a, b string) int {
-		return cmp.Or(cmp.Compare(s.groups[b], s.groups[a]), cmp.Compare(a, b))
+		return cmp.Or(cmp.Compare(s.groups[b].rank(), s.groups[a].rank()), cmp.Compare(a, b))
 	})
-	var other int64
+	var other uint64
 	for i, name := range names {
 		if i < maxLagSeries && name != labeled.OtherName {
-			emit(float64(s.groups[name]), name)
+			emit(float64(s.groups[name].offsets), name)
 		} else {
-			other += s.groups[name]
+			other += s.groups[name].offsets
 		}
 	}
 	emit(float64(other), labeled.OtherName)
@@ -139,26 +158,28 @@ func (v lagView) missing() map[storage.NodeID]bool {
 }
 
 func (v lagView) stats() LagStats {
-	s := LagStats{groups: map[string]int64{}, topics: map[labeled.Key]uint64{}}
+	s := LagStats{groups: map[string]groupLag{}, topics: map[labeled.Key]groupLag{}}
 	for _, g := range v.groups {
 		name := strings.ToValidUTF8(g.Name, "\uFFFD") // Prometheus panics on other labels
-		var sum storage.Offset
+		sum := s.groups[name]
 		for _, t := range g.Topics {
 			topic, active := v.topics[t.Topic]
-			var lag storage.Offset
+			lag := groupLag{hasMembers: g.Members > 0}
 			for i, p := range topic.Partitions {
 				if l := v.leaders[p.Group]; l != nil && i < len(t.Offsets) {
-					lag += max(l.End-max(t.Offsets[i], l.Start), 0)
+					lag.offsets += uint64(max(l.End-max(t.Offsets[i], l.Start), 0))
 				} else {
 					s.unknown++
 				}
 			}
-			sum += lag
+
+			sum = sum.plus(lag)
 			if active {
-				s.topics[labeled.Key{Topic: topic.Name, Name: name}] += uint64(lag)
+				key := labeled.Key{Topic: topic.Name, Name: name}
+				s.topics[key] = s.topics[key].plus(lag)
 			}
 		}
-		s.groups[name] += int64(sum)
+		s.groups[name] = sum
 	}
 	return s
 }

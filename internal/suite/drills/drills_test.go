@@ -55,6 +55,7 @@ var drills = slices.Concat(
 	workerDrills,
 	overloadDrills,
 	progressDrills,
+	groupDrills,
 	unreportedDrills,
 	recurringDrills,
 	removedJobDrills,

@@ -26,13 +26,23 @@ import (
 // An error of find fails a dry run, but never the operation, which may be what repairs the cause.
 func (t typed[In, Out]) effect(find func(*Server, context.Context, In) (api.Effect, error)) typed[In, Out] {
 	t.o.find = func(s *Server, ctx context.Context, in any) (api.Effect, error) {
-		e, err := find(s, ctx, *in.(*In))
-		if more := len(e.Dependents) - maxDependents; more > 1 {
-			e.Dependents = append(e.Dependents[:maxDependents], fmt.Sprint(more, " more"))
-		}
-		return e, err
+		return find(s, ctx, *in.(*In))
 	}
 	return t
+}
+
+// namingAll declares that a dry run names every dependent, because the user must check each of them.
+func (t typed[In, Out]) namingAll() typed[In, Out] {
+	t.o.namesAll = true
+	return t
+}
+
+// abridged returns e with a count in the place of the dependents beyond maxDependents.
+func abridged(e api.Effect) api.Effect {
+	if more := len(e.Dependents) - maxDependents; more > 1 {
+		e.Dependents = append(e.Dependents[:maxDependents], fmt.Sprint(more, " more"))
+	}
+	return e
 }
 
 const (
@@ -109,7 +119,13 @@ func (o *Op) DryRun() *Op {
 	dry.Confirm = ""
 	dry.Form = nil
 	dry.find = nil
-	dry.call = func(s *Server, ctx context.Context, in any) (any, error) { return o.find(s, ctx, in) }
+	dry.call = func(s *Server, ctx context.Context, in any) (any, error) {
+		e, err := o.find(s, ctx, in)
+		if !o.namesAll {
+			e = abridged(e)
+		}
+		return e, err
+	}
 	return &dry
 }
 
@@ -125,6 +141,8 @@ func (s *Server) effectBefore(ctx context.Context, o *Op, in any, timeout time.D
 	if err != nil {
 		e = api.Effect{Summary: "not known (" + classOf(err).code + ")"} // the error's text may quote a key
 	}
+
+	e = abridged(e) // it goes into the audit log
 	return &e
 }
 

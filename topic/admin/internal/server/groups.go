@@ -43,6 +43,10 @@ func groupOps() []declaration {
 		unary("deleteGroup", "DELETE /groups/{group}", Change, (*Server).deleteGroup,
 			"delete a group that has no members, and its offsets").
 			effect((*Server).deleteGroupEffect).command("group delete", nil).op().confirm("group").needs(auth.Delete).form(overviewPage),
+		unary("pruneGroups", "DELETE /groups", Change, (*Server).pruneGroups,
+			"delete the groups without members whose names match a pattern\n"+
+				"A group that is only stopped has no members either, so begin with a dry run.").
+			effect((*Server).pruneEffect).namingAll().command("group prune", printDone),
 		yields[api.RecordLine](streaming("consumeGroup", "POST /groups/{group}/records", Change, ndjson, (*Server).consumeGroup,
 			"consume as a member, committing what was sent\nThe last line has error, which is empty on success.")).
 			needs(auth.Read, onTopics(permit.View, "topic")),

@@ -54,6 +54,8 @@ type Op struct {
 	call   func(*Server, context.Context, any) (any, error)
 	stream func(*Server, context.Context, http.ResponseWriter, *http.Request, any) error
 	plain  func(*Server) http.Handler // takes any parameters
+
+	namesAll bool // see namingAll
 }
 
 // A Form describes the console's form for an operation.
