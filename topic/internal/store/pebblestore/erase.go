@@ -30,7 +30,8 @@ const (
 // Pebble starts a requested compaction only when none of its own is due, so writes that saturate the disk put a
 // rewrite off for as long as they last. Holding up those writes instead would turn a late erasure into an outage.
 var errRewriteLate = errors.New("the rewrite of the stores' database is overdue, and runs only while compactions keep up with writes: " +
-	"write less to key-value stores, schedules and postponed jobs until it ends, or give the node a faster disk")
+	"write less to key-value stores, schedules and postponed jobs until it ends, or give the node a faster disk; " +
+	"a restart makes it start over, so pause deploys too")
 
 // Erase rewrites each database once per step of erasure, until the node closes. dir holds the stores' directories.
 func (m *Memory) Erase(env ext.Env, fs storage.FS, dir string) {
