@@ -265,7 +265,7 @@ func (r *Replica[R]) read(ctx context.Context, next stele.Offset, f func()) erro
 // to the snapshot before, unless a backup is running.
 //
 // Snapshots are streamed 512 KiB at a time. While a copy restores one and catches up, the log is not
-// trimmed past it. That lasts up to an hour, or five minutes after its node has crashed.
+// trimmed past it. That ends after an hour without progress, or five minutes after its node has crashed.
 func (r *Replica[R]) Snapshot(ctx context.Context) error { return r.engine.Snapshot(ctx) }
 
 // Topic returns the name of the machine's topic, for calls such as DeleteTopic and SetReplicas.

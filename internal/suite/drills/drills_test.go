@@ -49,6 +49,7 @@ var drills = slices.Concat(
 	housekeepingDrills,
 	erasureDrills,
 	verificationDrills,
+	snapshotDrills,
 	deliveryDrills,
 	restoredDrills,
 	rulesDrills,

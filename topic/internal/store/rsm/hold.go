@@ -3,6 +3,9 @@ package rsm
 import (
 	"context"
 	"fmt"
+	"io"
+	"math"
+	"sync/atomic"
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
@@ -14,9 +17,37 @@ import (
 const (
 	// holdCheck is the interval at which a replica that catches up looks at the end of the log.
 	holdCheck = time.Second
-	// maxHold bounds a hold, so that a replica that hangs or cannot keep up does not fill the disks.
+	// maxHold is how long a hold outlasts the last progress, so that a replica that hangs or cannot keep up does
+	// not fill the disks.
 	maxHold = time.Hour
 )
+
+// A catchUp tracks the progress of a replica that holds the log.
+type catchUp struct {
+	restored uint64         // bytes read from snapshots
+	lag      storage.Offset // the least since the last of those bytes
+	advanced time.Time      // monotonic
+}
+
+// observe notes progress if the replica has read more of a snapshot, or is nearer to the log's end than before.
+// Applying entries is not enough, because the log may grow faster.
+func (c *catchUp) observe(now time.Time, restored uint64, lag storage.Offset) {
+	if restored != c.restored || lag < c.lag {
+		*c = catchUp{restored: restored, lag: lag, advanced: now}
+	}
+}
+
+// A countingReader adds the bytes that it reads to a count.
+type countingReader struct {
+	from  io.Reader
+	count *atomic.Uint64
+}
+
+func (r countingReader) Read(p []byte) (int, error) {
+	n, err := r.from.Read(p)
+	r.count.Add(uint64(n))
+	return n, err
+}
 
 // holdLog keeps the entries from an offset on that r has not applied from being trimmed, until r has
 // caught up or release is called. That keeps the snapshots too, because Log.trim begins with the commands.
@@ -36,7 +67,7 @@ func (r *Replica[R]) holdLog(ctx context.Context, from storage.Offset, atOnce bo
 		return err
 	}
 
-	ctx, release = clock.CancelAfter(ctx, maxHold)
+	ctx, release = context.WithCancel(ctx)
 	var renewed time.Time // monotonic
 	renew := func() {
 		if now := time.Now(); now.Sub(renewed) > hold.TTL/5 && send(ctx, cut.OpRenew) == nil {
@@ -49,13 +80,17 @@ func (r *Replica[R]) holdLog(ctx context.Context, from storage.Offset, atOnce bo
 
 	l.host.Go(func() {
 		defer release()
+		seen := catchUp{lag: math.MaxInt64, advanced: time.Now()}
 		for end := storage.Offset(0); clock.Sleep(ctx, holdCheck, nil) == nil; {
-			if next, serving := r.applied(); serving && next >= end {
+			next, serving := r.applied()
+			if (serving && next >= end) || time.Since(seen.advanced) >= maxHold {
 				break
 			}
+
 			renew()
 			if _, current, err := l.bounds(ctx, commands); err == nil {
 				end = current
+				seen.observe(time.Now(), r.restoredBytes.Load(), end-next)
 			}
 		}
 

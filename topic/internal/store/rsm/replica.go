@@ -63,8 +63,9 @@ type Replica[R any] struct {
 	census    atomic.Pointer[census] // nil until the first check
 	mustCover atomic.Int64           // a snapshot is due until one has the entries below this offset
 
-	logBytes        atomic.Int64 // progress.bytes as of the last commit, for those who must not wait for Apply
-	snapshotCallers atomic.Int64 // calls of Snapshot in progress
+	logBytes        atomic.Int64  // progress.bytes as of the last commit, for those who must not wait for Apply
+	snapshotCallers atomic.Int64  // calls of Snapshot in progress
+	restoredBytes   atomic.Uint64 // that the machine has read from snapshots
 
 	// state guards the machine. Only the goroutine that applies entries changes its fields.
 	state struct {
