@@ -15,6 +15,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/internal/node/diskwatch"
 	"github.com/stelelog/stele/internal/node/peers"
 	"github.com/stelelog/stele/internal/node/startup"
@@ -68,7 +69,7 @@ type ClientConfig struct {
 	// registry need different names.
 	Metrics prometheus.Registerer
 
-	// CallTimeout limits one request to a member. Default 10 s.
+	// CallTimeout limits one request to a member, unless its bytes keep arriving. Default 10 s.
 	CallTimeout time.Duration
 	// NoShedding turns off the shedding of this client's writes under overload, as Config.NoShedding does.
 	NoShedding bool
@@ -316,12 +317,13 @@ func (n *Node) connect(ctx context.Context) (err error) {
 	return nil
 }
 
-// openMirror fetches a client's copy of the metadata. Without a deadline in ctx, it gives up after defaultWait.
+// openMirror fetches a client's copy of the metadata. Without a deadline in ctx, it gives up after defaultWait
+// without progress.
 func (n *Node) openMirror(ctx context.Context, client *peers.Client) (*metastore.Store, error) {
 	bounded := ctx
 	if _, ok := ctx.Deadline(); !ok {
 		var cancel context.CancelFunc
-		bounded, cancel = clock.CancelAfter(ctx, defaultWait)
+		bounded, cancel = netaddr.CancelStalled(ctx, defaultWait)
 		defer cancel()
 	}
 

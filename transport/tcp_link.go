@@ -61,10 +61,10 @@ type call struct {
 	id    uint64
 	state atomic.Uint32
 	done  chan struct{}
-	// These fields are for reportProgress.
+	// These fields are constant, and serve the reports of progress; see tcp_progress.go.
 	ctx   context.Context
 	began time.Time
-	large bool // see netaddr.Progress.Large
+	large bool // its request has at least minLargeRequest bytes
 	// These fields are valid once done is closed. kind is nil if the handler responded.
 	resp      []byte
 	kind, err error
@@ -144,7 +144,7 @@ func (l *link) begin(ctx context.Context, size int) *call {
 		done:  make(chan struct{}),
 		ctx:   ctx,
 		began: time.Now(),
-		large: l.bulk || size >= minLargeRequest,
+		large: size >= minLargeRequest,
 	}
 
 	l.mu.Lock()

@@ -1,7 +1,8 @@
 package transport
 
 import (
-	"context"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/stelelog/stele/internal/netaddr"
@@ -18,6 +19,8 @@ const (
 	// overtakenAfter is how much later than a call another must begin, for its response to show that the
 	// first call does not wait for the link. It leaves the peer time to serve the first call.
 	overtakenAfter = 250 * time.Millisecond
+	// sharedQueueAfter is longer than the interval of a node's probes, and shorter than the first timeout of a write.
+	sharedQueueAfter = 1500 * time.Millisecond
 	// minLargeRequest is the size from which a request counts as netaddr.Progress.Large, in bytes.
 	minLargeRequest = 1 << 10
 )
@@ -88,33 +91,54 @@ func (c *conn) noteProgress(answered uint64, rate int) {
 	if l == nil || l.lane != laneCalls {
 		return
 	}
-	l.reportProgress(answered, rate)
 
-	// In a deep queue that both connections share, the calls on the first also wait for the second's responses.
+	// The calls on the frame's own connection wait for it. Those on the first connection may also wait for the
+	// second's responses, in a deep queue that both share.
+	l.reportProgress(answered, rate)
 	if l.bulk {
 		l.t.link(linkTo{addr: l.addr, lane: laneCalls}).reportProgress(0, rate)
 	}
+	l.t.reportSharedQueue(l.addr, rate)
 }
 
 // reportProgress notifies the calls that may be waiting for a slow frame. It leaves out a call that a later one has
 // overtaken, so a handler that hangs is noticed although the link stays full.
 func (l *link) reportProgress(answered uint64, rate int) {
-	type waiter struct {
-		ctx   context.Context
-		large bool
-	}
-	var waiters []waiter
-
-	l.mu.Lock()
-	for id, c := range l.calls {
-		overtaken := l.answered.Sub(c.began) >= overtakenAfter
-		if id == answered || !overtaken {
-			waiters = append(waiters, waiter{c.ctx, c.large || id == answered})
+	calls, latest := l.pending()
+	for _, c := range calls {
+		overtaken := latest.Sub(c.began) >= overtakenAfter
+		if c.id == answered || !overtaken {
+			large := c.id == answered || c.large || l.bulk
+			netaddr.NoteProgress(c.ctx, netaddr.Progress{BytesPerSecond: rate, Large: large})
 		}
 	}
-	l.mu.Unlock()
+}
 
-	for _, w := range waiters {
-		netaddr.NoteProgress(w.ctx, netaddr.Progress{BytesPerSecond: rate, Large: w.large})
+// reportSharedQueue notifies the large requests to other peers, if they seem to wait behind a slow frame to or from addr.
+// The sign of a deep queue that all connections share is that no peer has answered any later call, not even a probe.
+func (t *TCP) reportSharedQueue(addr string, rate int) {
+	var others []*call
+	var answered time.Time
+	for _, l := range t.allLinks() {
+		calls, latest := l.pending()
+		if l.addr != addr {
+			others = append(others, calls...)
+		}
+		if latest.After(answered) {
+			answered = latest
+		}
 	}
+
+	for _, c := range others {
+		if c.large && c.began.After(answered) && time.Since(c.began) >= sharedQueueAfter {
+			netaddr.NoteProgress(c.ctx, netaddr.Progress{BytesPerSecond: rate, Large: true})
+		}
+	}
+}
+
+// pending returns the calls in progress, and when the latest call that has a response began.
+func (l *link) pending() (calls []*call, answered time.Time) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return slices.Collect(maps.Values(l.calls)), l.answered
 }

@@ -50,6 +50,13 @@ type callQueue struct {
 	gathered chan struct{}  // while the next request waits for calls; closed to end that
 	sent     time.Time      // monotonic; of the latest request
 	asleep   sync.WaitGroup // callers that have a reply and have not run since
+	receipts atomic.Uint64  // counts the signs that a response is crossing a slow link
+}
+
+func (cq *callQueue) noteProgress(p netaddr.Progress) {
+	if p.Large && !p.Trickles() {
+		cq.receipts.Add(1)
+	}
 }
 
 // callQueues holds a callQueue for each partition that has a request in flight.
@@ -71,7 +78,7 @@ func (q *Queue) exchange(ctx context.Context, p uint32, c *call, patience time.D
 	if cq == nil {
 		return reply{err: raftlog.Retry(ext.Ended(q.service.env.Life))}
 	}
-	if cause := q.await(ctx, c, patience); cause != nil {
+	if cause := q.await(ctx, cq, c, patience); cause != nil {
 		if err := q.abandon(cq, c, cause); err != nil {
 			return reply{err: err}
 		}
@@ -82,7 +89,7 @@ func (q *Queue) exchange(ctx context.Context, p uint32, c *call, patience time.D
 }
 
 // await waits for c's reply, or returns the reason to stop waiting.
-func (q *Queue) await(ctx context.Context, c *call, patience time.Duration) error {
+func (q *Queue) await(ctx context.Context, cq *callQueue, c *call, patience time.Duration) error {
 	var timer *time.Timer
 	var late <-chan time.Time
 	if patience > 0 {
@@ -91,7 +98,8 @@ func (q *Queue) await(ctx context.Context, c *call, patience time.Duration) erro
 		late = timer.C
 	}
 
-	for stalled := false; ; stalled = true {
+	receipts := cq.receipts.Load()
+	for stalled := false; ; {
 		select {
 		case <-c.done:
 			return nil
@@ -100,7 +108,15 @@ func (q *Queue) await(ctx context.Context, c *call, patience time.Duration) erro
 		case <-late:
 		}
 
+		// Another partition's jobs would share the link with those that are arriving.
+		if now := cq.receipts.Load(); now != receipts {
+			receipts = now
+			timer.Reset(patience)
+			continue
+		}
+
 		if !stalled {
+			stalled = true
 			q.poller.doubt()
 		}
 		if q.hasRecords() {
@@ -208,7 +224,7 @@ func (q *Queue) drive(p uint32, cq *callQueue) {
 		if len(calls) == 0 {
 			return
 		}
-		if spare, abandoned := q.answer(cq, calls, q.send(p, acks, limit)); abandoned > 0 {
+		if spare, abandoned := q.answer(cq, calls, q.send(p, cq, acks, limit)); abandoned > 0 {
 			q.service.host.Go(func() {
 				_ = q.settle(q.service.env.Life, queuestate.Release, 0, spare) // otherwise the leases expire
 				q.service.stop.AddHolders(-abandoned)
@@ -245,7 +261,7 @@ func (q *Queue) dequeue(p uint32, cq *callQueue) (calls []*call, acks []queuesta
 	return calls, acks, limit
 }
 
-func (q *Queue) send(p uint32, acks []queuestate.Item, limit int) (r reply) {
+func (q *Queue) send(p uint32, cq *callQueue, acks []queuestate.Item, limit int) (r reply) {
 	op := queuestate.Op{Kind: queuestate.Ack, Queue: q.id, Items: acks}
 	if len(acks) == 0 {
 		op.Kind = queuestate.Lease
@@ -253,13 +269,16 @@ func (q *Queue) send(p uint32, acks []queuestate.Item, limit int) (r reply) {
 	format := q.service.format()
 	request := newRequest(format, q.partition(p), limit, op)
 	request.Once = true
+
+	ctx := q.service.env.Life
 	if limit > 0 {
 		request.Bulk = &netaddr.Bulk{Flow: &q.deliveries}
+		ctx = netaddr.OnProgress(ctx, cq.noteProgress)
 	}
 
 	var available int
 	began := time.Now()
-	response, err := q.service.host.Call(q.service.env.Life, request)
+	response, err := q.service.host.Call(ctx, request)
 	r.err = err
 	if err == nil {
 		r, available = decodeReply(format, request.To, response, len(acks), limit)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/invalid"
+	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -271,9 +272,9 @@ func (d *redrive) send(ctx context.Context, p uint32, out *redriveTarget) error 
 	return nil
 }
 
-// offer tries for up to CallTimeout to settle a run. It reports doubt if an attempt had an unknown outcome.
+// offer tries to settle a run, until CallTimeout passes without progress. It reports doubt if an attempt had an unknown outcome.
 func (d *redrive) offer(ctx context.Context, p uint32, run copystate.Range, letters []pendingLetter) (done, doubt bool, err error) {
-	ctx, cancel := clock.CancelAfter(ctx, d.env.CallTimeout)
+	ctx, cancel := netaddr.CancelStalled(ctx, d.env.CallTimeout)
 	defer cancel()
 
 	remote := d.remote(p)

@@ -241,6 +241,8 @@ func (n *Network) probe(ctx context.Context, along path) (watchable bool) {
 
 // noteProgress notes that a probe waits behind a slow frame, which still moves.
 func (n *Network) noteProgress(along path, p netaddr.Progress) {
+	n.responded.Store(true)
+
 	rt := n.prober.route(along.to)
 	if rt == nil || rt.via != along.via {
 		return // only a response may move traffic to another path

@@ -479,7 +479,11 @@ func (x *exchange) staleLocked(a *attempt) error {
 	}
 	env := x.link.p.env
 	if r := env.Router.Informed(a.queue.Address); r != nil {
-		if node, term := r.Leader(); node != x.link.node || (term != a.term && a.term != 0) {
+		node, term := r.Leader()
+		if node == 0 && !x.moved.IsZero() {
+			return nil // on a slow link, the request itself may have delayed the leader's heartbeats
+		}
+		if node != x.link.node || (term != a.term && a.term != 0) {
 			return errLeaderChanged
 		}
 	} else if x.idleLocked() >= max(a.timeout, x.link.window.patience()) {

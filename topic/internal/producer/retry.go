@@ -220,6 +220,21 @@ func (q *queue) advancedSinceLocked(t time.Time) bool {
 	return q.mu.advanced.After(t) || (errors.Is(q.mu.last, raftlog.ErrOverloaded) && q.p.advanced.Load() > t.UnixNano())
 }
 
+// noteUploadLocked keeps the calls from expiring if a batch has crossed a slow link only to fail with err. They have
+// spent that time on the link, and have not waited for a leader. From the second failure in a row that names no
+// leader, the time counts, or the calls of a partition that has none would never end.
+func (q *queue) noteUploadLocked(b *pendingBatch, err error) {
+	hopeful := q.mu.last == nil || namesLeader(q.mu.last) || namesLeader(err)
+	if hopeful && b.flight.moved.After(q.mu.advanced) {
+		q.mu.advanced = b.flight.moved
+	}
+}
+
+func namesLeader(err error) bool {
+	redirect, ok := errors.AsType[*raftlog.NotLeaderError](err)
+	return ok && redirect.Node != 0
+}
+
 // followsOverload reports whether err only reflects the sequence gap that an overloaded leader left
 // by refusing an earlier batch. The overload is then the better cause.
 func followsOverload(last, err error, pipelined bool) bool {

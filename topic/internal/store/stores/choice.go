@@ -25,6 +25,8 @@ const (
 	// maxHalvings times, until it leaves the next replica half of the time.
 	maxHeadStart = 500 * time.Millisecond
 	maxHalvings  = 5
+	// arrivingLeads is how many head starts a response may pause once it is arriving, as after a lost packet.
+	arrivingLeads = 3
 	// contestInterval is the time between the calls that give the shortest head start.
 	contestInterval = 10 * time.Second
 	// slowContestInterval replaces it on a slow link, where each further response costs seconds.

@@ -249,7 +249,7 @@ func (h *Handle) tryEach(ctx context.Context, nodes []storage.NodeID, s *search)
 	defer timer.Stop()
 	attempts = netaddr.OnProgress(attempts, func(p netaddr.Progress) {
 		if p.Large && !p.Trickles() {
-			timer.Reset(extra + maxHeadStart)
+			timer.Reset(extra + arrivingLeads*firstLead)
 			h.choice.noteArriving(time.Since(began) - extra)
 		}
 	})
