@@ -1,6 +1,7 @@
 package deptest
 
 import (
+	"errors"
 	"flag"
 	"go/ast"
 	"go/parser"
@@ -23,7 +24,8 @@ var update = flag.Bool("update", false, "rewrite testdata/api.txt")
 // can call their methods, or implement them.
 func TestAPI(t *testing.T) {
 	const listing = "testdata/api.txt"
-	got := readDeclarations(t, filepath.Join("..", "..", "..")).exported()
+	root := filepath.Join("..", "..", "..")
+	got := readDeclarations(t, root).exported()
 	if *update {
 		require.NoError(t, os.WriteFile(listing, []byte(strings.Join(got, "\n")+"\n"), 0o644))
 	}
@@ -37,10 +39,22 @@ func TestAPI(t *testing.T) {
 		}
 	}
 	for _, name := range want {
-		if !slices.Contains(got, name) {
+		if !slices.Contains(got, name) && !leftOutOfDownload(root, name) {
 			t.Errorf("%s is gone: restore it, or if no release has it, run this test with -update", name)
 		}
 	}
+}
+
+// leftOutOfDownload reports whether root is a copy in the module cache that lacks the package of a
+// listed name. Such a copy has no nested modules, of which .ci/tools is one.
+func leftOutOfDownload(root, name string) bool {
+	missing := func(dir string) bool {
+		_, err := os.Stat(filepath.Join(root, dir))
+		return errors.Is(err, fs.ErrNotExist)
+	}
+
+	pkg, _, _ := strings.Cut(strings.TrimPrefix(name, path.Base(module)), ".")
+	return missing(".ci/tools") && missing(pkg)
 }
 
 // A symbol is a name at the top level of a package.
