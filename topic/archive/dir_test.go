@@ -59,7 +59,7 @@ func TestDirTellsWhatCanNeverWork(t *testing.T) {
 
 // Like squashfs and autofs, procfs cannot sync a directory. Here it is the parent of an ordinary one.
 func TestDirForgivesAParentThatCannotBeSynced(t *testing.T) {
-	platform.NeedLinux(t)
+	platform.NeedLinux(t, "procfs")
 	t.Chdir(t.TempDir())
 	require.ErrorIs(t, durable.SyncDir("/proc/self"), syscall.EINVAL)
 
