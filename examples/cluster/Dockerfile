@@ -1,16 +1,23 @@
-# The image for kubernetes.yaml and deployment.yaml, which run the stele command. It also contains the
-# program cluster, which the manifests of earlier releases run. Build it in the repository's root:
+# The image for kubernetes.yaml and deployment.yaml, which run the stele command, and for compose.yaml
+# in the repository's root. By default it also contains the program cluster, which the manifests of
+# earlier releases run. Build it in the repository's root:
 #
 #   docker build --pull -f examples/cluster/Dockerfile -t stele-cluster:1.0.0 .
 #
-# With --pull, you get the newest patch releases of Go and Alpine, which have their security fixes.
+# With --pull, you get the newest patch releases of Go and Debian, which have their security fixes.
 #
 # For a program of your own, copy this file to its module and add --build-arg PACKAGES=./cmd/NAME.
 # The image still gets the stele command, which the manifests need, from the release in your go.mod.
 #
 # For a stele command that accepts the URLs of buckets, add --build-arg BUCKETS=true. Your own
 # module must then require the module cloudstore, as docs/archive.md describes.
-FROM golang:1.26 AS build
+#
+# To start from other images, such as those of a mirror, add --build-arg GO_IMAGE=NAME and
+# --build-arg BASE_IMAGE=NAME. The base image must have apt-get.
+ARG GO_IMAGE=golang:1.26
+ARG BASE_IMAGE=debian:bookworm-slim
+
+FROM $GO_IMAGE AS build
 WORKDIR /src
 COPY go.mod go.sum ./
 RUN go mod download
@@ -46,8 +53,12 @@ RUN set -eu; \
     install -D -m 644 "$(go env GOROOT)/LICENSE" /out/licenses/go/LICENSE
 
 # The manifests need sh, buckets need the public CA certificates, and recurring jobs need time zones.
-FROM alpine:3.22
-RUN apk add --no-cache ca-certificates tzdata && mkdir /data && chown 1000:1000 /data
+# Docker's health checks run inside the container, so they need curl.
+FROM $BASE_IMAGE
+RUN apt-get update && \
+    apt-get install -y --no-install-recommends ca-certificates curl tzdata && \
+    rm -rf /var/lib/apt/lists/* && \
+    install -d -o 1000 -g 1000 /data
 COPY --from=build /out/bin/ /usr/local/bin/
 COPY --from=build /out/licenses/ /usr/share/licenses/
 USER 1000:1000

@@ -151,7 +151,7 @@ func TestTopLevel(t *testing.T) {
 	entries, err := os.ReadDir(filepath.Join("..", "..", ".."))
 	require.NoError(t, err)
 	may := []string{"raftlog", "metastore", "topic", "storage", "membership", "transport", "examples", "internal", "docs",
-		"doc.go", "README.md", "go.mod", "go.sum", "LICENSE", "CHANGELOG.md"}
+		"doc.go", "README.md", "go.mod", "go.sum", "LICENSE", "CHANGELOG.md", "compose.yaml"}
 	for _, e := range entries {
 		name := e.Name()
 		if strings.HasPrefix(name, ".") || slices.Contains(may, name) || (!e.IsDir() && strings.HasSuffix(name, ".go")) {

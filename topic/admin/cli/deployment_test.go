@@ -82,7 +82,7 @@ func TestDockerfileSuitsTheManifests(t *testing.T) {
 
 	module, err := os.ReadFile("../../../go.mod")
 	require.NoError(t, err)
-	require.Contains(t, string(module), "\ngo "+find(`FROM golang:(\S+)`))
+	require.Contains(t, string(module), "\ngo "+find(`ARG GO_IMAGE=golang:(\S+)`))
 }
 
 func TestManifestsHaveAServiceOfReadyPods(t *testing.T) {
