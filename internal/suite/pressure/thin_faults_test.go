@@ -117,6 +117,33 @@ func TestAMemberPrefersARelayToAPathThatTrickles(t *testing.T) {
 	}
 }
 
+func TestReadsLeaveAReplicaWhoseOwnLinkIsSlow(t *testing.T) {
+	// Each pair includes the replica that answers at first, or the one after it.
+	for _, slow := range [][]int{{0}, {1}, {2}, {0, 1}, {1, 2}, {0, 2}} {
+		t.Run(fmt.Sprint(slow), func(t *testing.T) {
+			onCluster(t, client, func(c *cluster) {
+				store, err := kv.Open(c.Ctx, c.Current(), "files", kv.Config{})
+				require.NoError(c, err)
+				c.OK(store.Put(c.Ctx, "large", noise(large)))
+				c.OK(store.Get(c.Ctx, "large"))
+				for _, i := range slow {
+					c.network.SetPath(fmt.Sprint("node-", i), client, thin(512))
+				}
+
+				slowReads := 0
+				for range 10 {
+					began := time.Now()
+					c.OK(store.Get(c.Ctx, "large"))
+					if time.Since(began) > time.Second {
+						slowReads++
+					}
+				}
+				require.LessOrEqual(c, slowReads, len(slow))
+			})
+		})
+	}
+}
+
 func TestAMemberBehindAThinLinkSendsALargeWriteOnce(t *testing.T) {
 	for name, l := range thinLinks() {
 		t.Run(name, func(t *testing.T) {

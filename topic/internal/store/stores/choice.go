@@ -118,6 +118,18 @@ func (c *choice) passOver(previous storage.NodeID, nodes, silent []storage.NodeI
 	c.prefer(previous, next, silent, local)
 }
 
+// leaveSlowWinner makes later calls begin with the replica after previous, unless the winner has changed since.
+func (h *Handle) leaveSlowWinner(previous storage.NodeID) {
+	if storage.NodeID(h.choice.winner.Load()) != previous {
+		return
+	}
+
+	local := h.service.env.Node
+	nodes, _ := h.replicas() // none if the store was deleted
+	others := slices.DeleteFunc(nodes, func(node storage.NodeID) bool { return node == local })
+	h.choice.passOver(previous, others, others, local)
+}
+
 // replicas returns the nodes that run the store, in the order in which to ask them.
 func (h *Handle) replicas() ([]storage.NodeID, error) {
 	t, err := h.service.env.Meta.TopicByIncarnation(h.topic.Incarnation)

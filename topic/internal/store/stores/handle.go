@@ -245,10 +245,13 @@ func (h *Handle) tryEach(ctx context.Context, nodes []storage.NodeID, s *search)
 	began := time.Now()
 
 	// Another replica's response would share the link with the one that is arriving, so the head start begins anew.
+	// The slow link may be that replica's own, so later calls begin with the next one.
+	previous := s.winner
 	timer := time.NewTimer(timeout)
 	defer timer.Stop()
 	attempts = netaddr.OnProgress(attempts, func(p netaddr.Progress) {
 		if p.Large && !p.Trickles() {
+			h.leaveSlowWinner(previous)
 			timer.Reset(extra + arrivingLeads*firstLead)
 			h.choice.noteArriving(time.Since(began) - extra)
 		}
