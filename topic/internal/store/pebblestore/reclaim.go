@@ -9,12 +9,14 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/pebbledb"
 )
 
 // A deleted value stays on disk until a compaction brings it together with its tombstone. Only writes make Pebble
 // compact, so a store that was emptied and is then hardly written would keep its size for weeks. When a wave of
-// deletions has ended, the database therefore rewrites each range of keys that is mostly deleted.
+// deletions has ended, the store therefore rewrites each range of its keys that is mostly deleted. Each store counts
+// for itself, or the keys that keep expiring in another would hide the end of its wave.
 //
 // The share of deleted keys alone is no reason to rewrite. A store whose keys expire at a steady rate is mostly
 // deleted keys at all times, and its own writes start the compactions that it needs.
@@ -41,33 +43,36 @@ func (w *wave) add(deletions uint64) (ended bool) {
 	return deletions*waveRatio < w.peak
 }
 
-// reclaimAfterWaves frees the disk space of each wave of deletions. It returns when the database closes.
-func (e *engine) reclaimAfterWaves() {
+// reclaimAfterWaves frees the disk space of each wave of deletions. It returns when the store closes.
+func (db *DB) reclaimAfterWaves() {
+	e := db.engine
+	end := db.end()
+
 	var w wave
-	for first := true; clock.Sleep(e.lifetime, reclaimInterval, nil) == nil; first = false {
+	for first := true; clock.Sleep(e.lifetime, reclaimInterval, db.done) == nil && !notify.Closed(db.done); first = false {
 		// A restart may have interrupted a wave. The tables have its tombstones, but not their times, so they count
 		// as the work of waveRatio intervals. Pebble has loaded the tables' statistics by now.
 		if first {
-			w.peak = (e.tombstones() + waveRatio - 1) / waveRatio
+			w.peak = (e.tombstones(db.prefix, end) + waveRatio - 1) / waveRatio
 		}
-		if !w.add(e.deletions.Swap(0)) {
+		if !w.add(db.deletions.Swap(0)) {
 			continue
 		}
 
 		// After an error, the next interval tries again. The guard counts failed compactions, and the node reports
 		// a disk that is too full.
 		recent := w.total
-		if e.guard.Run(func() error { return e.reclaim(recent) }) == nil {
+		if e.guard.Run(func() error { return e.reclaim(db.prefix, end, recent) }) == nil {
 			w = wave{}
 		}
 	}
 }
 
-// tombstones returns the number of deletions in the tables, or 0 if the database has failed or closed.
-func (e *engine) tombstones() uint64 {
+// tombstones returns the number of deletions in the tables that overlap a range, or 0 if the database has failed or closed.
+func (e *engine) tombstones(from, end []byte) uint64 {
 	count, _ := pebbledb.Query(e.guard, func() (count uint64, _ error) {
 		levels, err := e.pebble.SSTables()
-		for _, t := range slices.Concat(levels...) {
+		for _, t := range overlapping(slices.Concat(levels...), from, end) {
 			count += t.TableStats.NumDeletions
 		}
 		return count, err
@@ -75,19 +80,19 @@ func (e *engine) tombstones() uint64 {
 	return count
 }
 
-// reclaim rewrites the ranges that are mostly deleted. The memtable has at most recent deletions.
+// reclaim rewrites the parts of a range that are mostly deleted. The memtable has at most recent deletions.
 // It must be called through e.guard.
-func (e *engine) reclaim(recent uint64) error {
+func (e *engine) reclaim(from, limit []byte, recent uint64) error {
 	// Higher keys are newer than the wave, and the loop would never end if it followed them.
 	last, err := e.lastInTables()
-	for from := []byte{}; err == nil && from != nil && bytes.Compare(from, last) <= 0; {
-		from, err = e.reclaimNext(from, recent)
+	for err == nil && from != nil && bytes.Compare(from, last) <= 0 && bytes.Compare(from, limit) < 0 {
+		from, err = e.reclaimNext(from, limit, recent)
 	}
 	return err
 }
 
-// reclaimNext is like rewrite, but leaves the range alone unless rewriting frees more bytes than it writes.
-func (e *engine) reclaimNext(from []byte, recent uint64) (next []byte, _ error) {
+// reclaimNext is like rewrite, but leaves the range alone unless rewriting its keys below limit frees more bytes than it writes.
+func (e *engine) reclaimNext(from, limit []byte, recent uint64) (next []byte, _ error) {
 	levels, err := e.pebble.SSTables()
 	if err != nil {
 		return nil, err
@@ -96,6 +101,9 @@ func (e *engine) reclaimNext(from []byte, recent uint64) (next []byte, _ error) 
 	_, end, _ := nextTables(tables, from)
 	if end == nil {
 		return nil, nil
+	}
+	if bytes.Compare(end, limit) > 0 {
+		end = limit
 	}
 
 	// The estimate spares a large database the scan below after each small wave.

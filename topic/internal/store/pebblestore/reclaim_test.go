@@ -78,6 +78,20 @@ func TestAWaveOfDeletionsFreesItsDiskSpace(t *testing.T) {
 	}
 }
 
+func TestSteadyDeletionsInAnotherStoreDoNotHideAWave(t *testing.T) {
+	withFullStore(t, func(n node, db *fixture) {
+		other := n.open("b")
+		defer func() { require.NoError(t, other.Close()) }()
+
+		db.deleteNumbered(1, waveKeys-1)
+		for range 30 {
+			other.deleteNumbered(0, waveKeys/10)
+			virtual.Sleep(time.Minute)
+		}
+		require.Less(t, n.diskBytes(), 1<<20)
+	})
+}
+
 func TestAStoreThatIsMostlyLiveIsNotRewritten(t *testing.T) {
 	withFullStore(t, func(n node, db *fixture) {
 		written := n.bytesWritten()
