@@ -6,7 +6,8 @@
 // either full, or an increment that continues an earlier backup. A full backup followed
 // by its increments is a chain.
 //
-// A backup includes every record acknowledged before [Write] was called. It is one
+// A backup includes every record that was acknowledged before [Write] was called, and that
+// still existed at Summary.Time. That is later than the call if a topic was deleted meanwhile. It is one
 // consistent cut: it has all of a transaction or none, and a restored service continues
 // without losing or repeating a transaction, a dead letter or the record of a child topic.
 // Producer state and ingress records that await delivery are not included.
