@@ -33,6 +33,19 @@ func TestAGroupWithMembersKeepsItsLagSeriesBesideAbandonedOnes(t *testing.T) {
 	}, func(cfg *stele.Config) { cfg.Metrics = registry })
 }
 
+func TestAStoppedGroupKeepsItsLagSeriesBesideRunningOnes(t *testing.T) {
+	registry := prometheus.NewRegistry()
+	run(t, 1, 1, func(t *testing.T, f *fixture) {
+		f.write(10, 0)
+		require.NoError(t, f.node().ResetGroup(f.ctx, "stopped", "orders", stele.FromStart()))
+		for i := range 120 {
+			f.join(stele.ConsumerConfig{Group: fmt.Sprint("running-", i), Start: stele.FromOffset(9)})
+		}
+
+		require.EqualValues(t, 10, testcluster.Series(t, registry, "stele_consumer_lag", "consumer_group")["stopped"])
+	}, func(cfg *stele.Config) { cfg.Metrics = registry })
+}
+
 // neighbors returns names of groups that have the same coordinator as "g".
 func neighbors(n int) (names []string) {
 	coordinator := func(name string) uint32 { return topic.PartitionOf([]byte(name), groupstate.SystemPartitions) }

@@ -48,25 +48,43 @@ func (l groupLag) plus(other groupLag) groupLag {
 	return groupLag{offsets: l.offsets + other.offsets, hasMembers: l.hasMembers || other.hasMembers}
 }
 
-// rank is higher for a group that needs a series of its own more. Groups with members come first, because the
-// lag of an abandoned group only grows.
-func (l groupLag) rank() uint64 {
-	if l.hasMembers {
-		return 1<<63 | l.offsets
+// ranking returns a function that is higher for a lag that needs one of so many series more. Half of the series go to
+// the groups with members that lag most, because the lag of an abandoned group only grows. The rest go by lag alone, so
+// that a group whose consumers are all down keeps its series too.
+func ranking[K comparable](all map[K]groupLag, series int) func(groupLag) uint64 {
+	var live []uint64
+	for _, l := range all {
+		if l.hasMembers {
+			live = append(live, l.offsets)
+		}
 	}
-	return l.offsets
+	slices.Sort(live)
+
+	// Equal lags are left out together, or a hundred groups that lag by one record would all come first.
+	var cutoff uint64
+	if beyond := len(live) - series/2; beyond > 0 {
+		cutoff = live[beyond-1]
+	}
+
+	return func(l groupLag) uint64 {
+		if l.hasMembers && l.offsets > cutoff {
+			return 1<<63 | l.offsets
+		}
+		return l.offsets
+	}
 }
 
 func (s LagStats) topicSeries(emit Emit) {
-	for k, lag := range labeled.Largest(s.topics, groupLag.rank, groupLag.plus) {
+	for k, lag := range labeled.Largest(s.topics, ranking(s.topics, labeled.Max), groupLag.plus) {
 		emit(float64(lag.offsets), k.Name, k.Topic)
 	}
 }
 
 // series emits the groups with the highest rank, and the sum of the others.
 func (s LagStats) series(emit Emit) {
+	rank := ranking(s.groups, maxLagSeries)
 	names := slices.SortedFunc(maps.Keys(s.groups), func(a, b string) int {
-		return cmp.Or(cmp.Compare(s.groups[b].rank(), s.groups[a].rank()), cmp.Compare(a, b))
+		return cmp.Or(cmp.Compare(rank(s.groups[b]), rank(s.groups[a])), cmp.Compare(a, b))
 	})
 	var other uint64
 	for i, name := range names {
