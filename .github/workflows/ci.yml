@@ -33,6 +33,37 @@ jobs:
           init-shell: none
       - if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
         run: .ci/run full
+        env:
+          STELE_EXCEPT: containers # this job's container has no Docker engine
+
+  containers:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # one image is of the last release
+      - uses: actions/setup-go@v5
+        with:
+          go-version: "1.26"
+      - run: .ci/run containers
+
+  # The tests of the stage arm64, on real processors.
+  native:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04-arm, macos-latest]
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-go@v5
+        with:
+          go-version: "1.26"
+      - run: .ci/run native
 
   # Looks for what no fixed run finds. Each stage prints what is needed to repeat its failure.
   search:
