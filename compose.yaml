@@ -61,6 +61,7 @@ services:
   # Generates the cluster's secret and the console's token at the first start, and exits.
   secrets:
     image: stele-orders
+    pull_policy: never # build it, and do not look for it in a registry
     build:
       context: .
       dockerfile: examples/cluster/Dockerfile
