@@ -25,7 +25,7 @@ func TestEachImageHasWhatTheManifestsNeed(t *testing.T) {
 	} {
 		require.Equal(t, programs, inImage(t, image, "ls /usr/local/bin"))
 		require.Equal(t, "1000:1000", inImage(t, image, "echo $(id -u):$(id -g)"))
-		require.Contains(t, inImage(t, image, "stele help"), "decommission")
+		require.Contains(t, inImage(t, image, "stele help 2>&1"), "decommission")
 		inImage(t, image, `
 			touch /data/file
 			test -s /etc/ssl/certs/ca-certificates.crt

@@ -33,7 +33,7 @@ func counter(t *testing.T, text, name string) int {
 	return n
 }
 
-// Not parallel, because it needs the machine's cores.
+// Not parallel, because the containers reach their CPU limits only if two cores are otherwise idle.
 func TestSaturatedContainersAreNotKilled(t *testing.T) {
 	p := newProject(t)
 	p.set("cpus: 0.5")
