@@ -40,6 +40,7 @@ func TestANodeIsAddedAndAnotherIsRemoved(t *testing.T) {
 		p.exec("a", "stele", "decommission", "-name", "b", "-wait", "-api-token-file", "/secrets/token")
 		waitFor(t, p.container("b"), "{{.State.ExitCode}}", "3")
 		p.compose("rm", "-sf", "b")
+		docker(t, "volume", "rm", p.name+"_data-b")
 	})
 	require.ElementsMatch(t, []string{"a", "c", "d"}, p.members(t))
 
