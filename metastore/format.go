@@ -326,11 +326,13 @@ const (
 	typeVersion9      CommandType = 76
 	typePlaceAvoiding CommandType = 77
 	typeIdentified    CommandType = 78
+	// typeVersion10 is not a command. It announces support for version 10.
+	typeVersion10 CommandType = 79
 )
 
 // NewestCommand is the newest command type that this build supports. A node announces it when
 // joining and in heartbeats.
-const NewestCommand = typeIdentified
+const NewestCommand = typeVersion10
 
 // errMalformed is wrapped by every decoding error.
 var errMalformed = errors.New("metastore: malformed")

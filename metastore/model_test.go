@@ -237,6 +237,9 @@ func (m *model) needs() CommandType {
 	if m.version == 8 {
 		return typeVersion9 - 1
 	}
+	if m.version == 9 {
+		return typeVersion10 - 1
+	}
 	return NewestCommand
 }
 

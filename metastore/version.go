@@ -18,6 +18,7 @@ import (
 //	7  type 71          new commands in stores and queues
 //	8  types up to 75   disposable members, preferred leaders
 //	9  types up to 78   placement that avoids members, request IDs
+//	10 type 79          streams from other clusters in partitions
 //
 // A command is not proposed before the cluster has its version. If one reaches the log anyway,
 // it is rejected at apply, but builds that do not know its type can no longer use the state.
@@ -25,21 +26,22 @@ const (
 	firstVersion = 1 // the version of every new cluster
 
 	// NewestVersion is the highest cluster version that this build supports.
-	NewestVersion = 9
+	NewestVersion = 10
 )
 
 // newestAt has the newest command type of each cluster version. A released entry never changes, so
 // only an unreleased version may be tied to NewestCommand.
 var newestAt = [NewestVersion + 1]CommandType{
-	1: typeCreateLimited,
-	2: typeEndHold,
-	3: typeStateAgreed,
-	4: typeSettleTopics,
-	5: typeSetDeduplication,
-	6: typeCopyReplicas,
-	7: typeVersion7,
-	8: typeAdmitDisposable,
-	9: typeIdentified,
+	1:  typeCreateLimited,
+	2:  typeEndHold,
+	3:  typeStateAgreed,
+	4:  typeSettleTopics,
+	5:  typeSetDeduplication,
+	6:  typeCopyReplicas,
+	7:  typeVersion7,
+	8:  typeAdmitDisposable,
+	9:  typeIdentified,
+	10: typeVersion10,
 }
 
 // VersionOf returns the highest cluster version supported by a build with the given newest

@@ -102,3 +102,11 @@ const (
 	RangeDigests    = 9 // replicas compare their newest segments
 	ScrubProgress   = 9 // a scrub round continues after a restart
 )
+
+// Cluster version 10, supported from release 0.12.0.
+const (
+	MirrorStreams = 10 // partitions remember how far other clusters have been copied into them
+)
+
+// NewestStoreCommands is the last cluster version that has added commands to the library's stores.
+const NewestStoreCommands = 9
