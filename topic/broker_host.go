@@ -169,6 +169,7 @@ func (m *Manager) Internals() access.Topics {
 		Fail:        m.fail,
 		ReadIndex:   m.readIndex,
 		Archiving:   m.archiving,
+		Mirrors:     &m.ext.mirrors,
 		AwaitPoint:  m.awaitPoint,
 		LocalEnd:    m.localEnd,
 		DeleteGrace: m.cfg.DeleteGrace,

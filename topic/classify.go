@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/machine/copystate"
 	"github.com/stelelog/stele/topic/internal/machine/fanstate"
 	"github.com/stelelog/stele/topic/internal/machine/groupstate"
+	"github.com/stelelog/stele/topic/internal/machine/mirrorstate"
 	"github.com/stelelog/stele/topic/internal/machine/txnstate"
 	"github.com/stelelog/stele/topic/internal/producer/forward"
 	"github.com/stelelog/stele/topic/internal/wire"
@@ -114,6 +115,8 @@ func mayUseFeature(c clientCall) {
 		copystate.Classify(n, p, body)
 	case ext.Fanout:
 		fanstate.Classify(n, p, body)
+	case ext.Mirrors:
+		mirrorstate.Classify(n, p, body)
 	case ext.MessageIDs:
 		n.MembersOnly()
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/internal/shortage"
 	"github.com/stelelog/stele/internal/since"
+	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/ext"
@@ -37,6 +38,7 @@ type extServers struct {
 	stores     atomic.Pointer[ext.ReplicaHandler]
 	outputs    atomic.Pointer[ext.Outputs]
 	brokerFlow netaddr.Flow // of the remote fetches of access.Broker
+	mirrors    status.Mirrors
 
 	shortage.Mutex // guards the following, and starting a server
 	afterAdd       []func(context.Context, metastore.Topic) error
@@ -253,6 +255,8 @@ func (h extHost) handle(ctx context.Context, r *replica, id ext.ID, request []by
 		return nil, h.m.serveImport(ctx, r, request)
 	case ext.Holds:
 		return h.m.serveCut(ctx, r, request)
+	case ext.Mirrors:
+		return h.m.serveMirror(ctx, r, request)
 	case ext.Compaction:
 		return h.m.serveCleanup(ctx, r, request)
 	case ext.Stores:

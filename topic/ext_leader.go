@@ -108,6 +108,23 @@ func (h extHost) leader(r *replica, id ext.ID) (*extLeader, error) {
 	return l, nil
 }
 
+// leaderWithoutServer returns r as the leader of a feature that runs no goroutine, and needs a cluster version.
+func (m *Manager) leaderWithoutServer(r *replica, id ext.ID, version uint64) (*extLeader, error) {
+	term, err := r.activeTerm()
+	if err != nil {
+		return nil, err
+	}
+	if err := m.cfg.Meta.Require(version); err != nil {
+		return nil, raftlog.Retry(err) // the caller's metadata is ahead
+	}
+
+	return &extLeader{
+		serverKey: serverKey{r, term, id},
+		m:         m,
+		lifetime:  m.lifetime,
+	}, r.part.ViewState(func(*partition.State) {})
+}
+
 func (l *extLeader) awaitEnd() {
 	for r := l.replica; ; {
 		changed := r.Changed.Wait()

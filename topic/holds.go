@@ -7,7 +7,6 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/since"
-	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/access/cut"
 	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/ext"
@@ -36,19 +35,7 @@ func (m *Manager) holder(r *replica, h ext.Hold) string {
 // holdsLeader returns r as the leader of ext.Holds, which keeps records for backups. That feature
 // has no server, because a backup must not leave goroutines behind in every partition.
 func (m *Manager) holdsLeader(r *replica) (*extLeader, error) {
-	term, err := r.activeTerm()
-	if err != nil {
-		return nil, err
-	}
-	if err := m.cfg.Meta.Require(since.Holds); err != nil {
-		return nil, raftlog.Retry(err) // the caller's metadata is ahead
-	}
-
-	return &extLeader{
-		serverKey: serverKey{r, term, ext.Holds},
-		m:         m,
-		lifetime:  m.lifetime,
-	}, r.part.ViewState(func(*partition.State) {})
+	return m.leaderWithoutServer(r, ext.Holds, since.Holds)
 }
 
 func (m *Manager) serveCut(ctx context.Context, r *replica, request []byte) ([]byte, error) {

@@ -25,6 +25,8 @@ type Topics struct {
 	DeleteGrace time.Duration
 	// Archiving is the node's part in a continuous archive.
 	Archiving *archiving.Member
+	// Mirrors holds the mirrors that run on the node.
+	Mirrors *status.Mirrors
 	// AwaitPoint waits until the archive has everything that was committed before the call.
 	AwaitPoint func(context.Context) error
 	// Clocks describes how the clocks disagree, or returns "".

@@ -25,7 +25,7 @@ import (
 // The bodies are:
 //
 //	1 condition   8  offset that the first record must get
-//	2 relay          a span; see package copystate
+//	2 relay          a span; see package copystate, or package mirrorstate if it has 64 bytes
 //	3 compacted      compact.Origin of the pass that wrote the batch; its offsets may
 //	                 have holes. It appears in logs inside Keep commands and in
 //	                 restored topics, where it may have no records; see partition/load.go

@@ -49,8 +49,9 @@ const (
 	Fanout       ID = 6
 	Holds        ID = 7 // needs cluster version 5
 	MessageIDs   ID = 8 // needs cluster version 5
+	Mirrors      ID = 9 // needs cluster version 10
 
-	MaxID = MessageIDs
+	MaxID = Mirrors
 )
 
 // HasMachine reports whether this build has a state machine for id.
@@ -165,7 +166,7 @@ type Leader interface {
 // leaders implement it.
 type Appender interface {
 	Leader
-	// Append commits an encoded batch if the feature's machine, Relay or Fanout, accepts span,
+	// Append commits an encoded batch if the feature's machine, Relay, Fanout or Mirrors, accepts span,
 	// which encodes the batch's position in its source.
 	Append(ctx context.Context, batch, span []byte) error
 	// AwaitClose waits until the replica or the node is closed, and returns the last high watermark.

@@ -10,6 +10,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/machine/groupstate"
 	"github.com/stelelog/stele/topic/internal/machine/hold"
 	"github.com/stelelog/stele/topic/internal/machine/messageid"
+	"github.com/stelelog/stele/topic/internal/machine/mirrorstate"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 	"github.com/stelelog/stele/topic/internal/machine/txnstate"
 )
@@ -34,6 +35,8 @@ func Decoder(id ext.ID) ext.Decoder {
 		return hold.Decode
 	case ext.MessageIDs:
 		return messageid.Decode
+	case ext.Mirrors:
+		return mirrorstate.Decode
 	}
 	return nil
 }

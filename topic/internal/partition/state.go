@@ -9,6 +9,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine"
+	"github.com/stelelog/stele/topic/internal/machine/mirrorstate"
 	"github.com/stelelog/stele/topic/record"
 )
 
@@ -252,6 +253,10 @@ func (s *State) admitRelayed(b batch.Batch, d *Decision) error {
 	span := b.Clause(batch.ClauseRelay)
 	if span == nil {
 		return nil
+	}
+
+	if len(span) == mirrorstate.SpanSize {
+		return s.Machine(ext.Mirrors).(*mirrorstate.State).Admit(span, b.Stamp()) // the initial state admits nothing
 	}
 
 	m := s.Machine(ext.Relay)

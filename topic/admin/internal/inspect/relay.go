@@ -7,6 +7,7 @@ import (
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/copystate"
+	"github.com/stelelog/stele/topic/internal/machine/mirrorstate"
 )
 
 // relayStream identifies the source of relayed batches, such as dead letters.
@@ -18,18 +19,26 @@ type relayStream struct {
 // relayMarks follows the streams into a partition.
 type relayMarks struct {
 	last map[relayStream][]uint64 // the epoch and sequence of each stream's last record
-	// Redrives are decided by the replicas' own code, for they depend on its limits.
+	// Redrives and mirrors are decided by the replicas' own code, for they depend on its limits.
 	redrives *copystate.State
+	mirrors  *mirrorstate.State
 }
 
 func newRelayMarks() relayMarks {
-	return relayMarks{map[relayStream][]uint64{}, copystate.Restored(nil)}
+	return relayMarks{map[relayStream][]uint64{}, copystate.Restored(nil), mirrorstate.New()}
 }
 
-// command follows the commands (kind 8) of the relay.
+// command follows the commands (kind 8) of the relay and of mirrors. A refused one changes nothing.
 func (m relayMarks) command(data []byte) {
-	if len(data) > 81 && data[17] == 8 && data[80] == byte(ext.Relay) {
-		_, _ = m.redrives.Apply(ext.Entry{}, data[81:]) // a refused one changes nothing
+	if len(data) <= 81 || data[17] != 8 {
+		return
+	}
+
+	switch ext.ID(data[80]) {
+	case ext.Relay:
+		_, _ = m.redrives.Apply(ext.Entry{}, data[81:])
+	case ext.Mirrors:
+		_, _ = m.mirrors.Apply(ext.Entry{}, data[81:])
 	}
 }
 
@@ -39,6 +48,10 @@ func (m relayMarks) admit(b topic.Batch) bool {
 	data := b.Bytes()
 	if data[16] != 2 || data[80] != 2 {
 		return true
+	}
+
+	if span := clause(data, 2); len(span) == mirrorstate.SpanSize {
+		return m.mirrors.Admit(span, b.Stamp()) == nil
 	}
 
 	d := codec.NewDecoder(data[82:], topic.ErrCorruptBatch)

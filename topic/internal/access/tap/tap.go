@@ -74,6 +74,7 @@ func (s Start) Parts() (StartKind, int64) { return s.kind, s.value }
 type Read struct {
 	Batches []byte // verified, and owned by the caller
 	Next    ext.Position
+	End     storage.Offset // the high watermark of the replica
 	// Clean is 0, or the offset below which compaction kept one record per key. The
 	// replacement of a record missing from Batches lies below it.
 	Clean storage.Offset

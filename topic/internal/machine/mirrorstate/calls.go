@@ -1,0 +1,129 @@
+package mirrorstate
+
+import (
+	"context"
+	"slices"
+
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/netaddr"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/ext"
+)
+
+// A request is a command, or one of these. Each may be repeated. See format.go for the notation.
+//
+//	version (1) | 3 (find) | stream ID (16)
+//	version (1) | 4 (append) | at least one of: span (64) | length | batch
+//	version (1) | 5 (list)
+//
+// The response to list is a state, and to forget it is empty. The others get a Reply:
+//
+//	appended | open (1) | the stream, if it is open
+
+// A Reply describes a stream after a request. It may be outdated, which at worst gets the next batch rejected.
+type Reply struct {
+	Appended int // how many of the request's batches it has appended
+	Open     bool
+	Stream   Stream
+}
+
+func (r Reply) encode() []byte {
+	b := codec.AppendBool(codec.AppendUvarints(nil, r.Appended), r.Open)
+	if r.Open {
+		b = r.Stream.append(b)
+	}
+	return b
+}
+
+func decodeReply(b []byte) (r Reply, _ error) {
+	d := codec.NewDecoder(b, errMalformed)
+	r.Appended = int(d.UvarintMax(ext.MaxState))
+	r.Open = d.Bool()
+	if r.Open {
+		r.Stream = readStream(&d)
+	}
+	return r, d.End()
+}
+
+// A Remote sends requests to the leader of a partition.
+type Remote struct {
+	Host ext.Host
+	To   ext.Partition
+}
+
+func (r Remote) request(body []byte) ext.Request {
+	return ext.Request{
+		To:         r.To,
+		Feature:    ext.Mirrors,
+		Body:       body,
+		Idempotent: true,
+	}
+}
+
+func (r Remote) ask(ctx context.Context, q ext.Request) (Reply, error) {
+	response, err := r.Host.Call(ctx, q)
+	if err != nil {
+		return Reply{}, err
+	}
+	return decodeReply(response)
+}
+
+// Find looks a stream up.
+func (r Remote) Find(ctx context.Context, id ID) (Reply, error) {
+	return r.ask(ctx, r.request(append(begin(opFind), id[:]...)))
+}
+
+// Open adds a stream unless it is open. If among is not 0, the partition chooses its home among so many.
+func (r Remote) Open(ctx context.Context, s Stream, among uint32) (Reply, error) {
+	return r.ask(ctx, r.request(encodeOpen([]Stream{s}, among)))
+}
+
+// streamsPerRestore keeps a command far below the smallest size limit of a transport.
+const streamsPerRestore = 256
+
+// Restore opens sorted streams in a partition that is being restored.
+func (r Remote) Restore(ctx context.Context, streams []Stream) error {
+	for some := range slices.Chunk(streams, streamsPerRestore) {
+		if _, err := r.Host.Call(ctx, r.request(encodeOpen(some, 0))); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Batches is a request to append consecutive batches of one stream. The zero value is empty.
+type Batches []byte
+
+// Add adds an encoded batch, which is built for the destination and has no producer.
+func (b Batches) Add(span Span, batch []byte) Batches {
+	if len(b) == 0 {
+		b = begin(opAppend)
+	}
+	return codec.AppendBytes(span.Append(b), batch)
+}
+
+// Append makes one attempt to append batches. It stops at the first that does not follow the stream's position.
+func (r Remote) Append(ctx context.Context, b Batches) (Reply, error) {
+	q := r.request(b)
+	q.Once = true // after a failure, Find shows more cheaply what has arrived
+	return r.ask(ctx, q)
+}
+
+// List returns the partition's state, which has every change that was committed before the call.
+func (r Remote) List(ctx context.Context) (*State, error) {
+	q := r.request(begin(opList))
+	q.Bulk = new(netaddr.Bulk)
+	response, err := r.Host.Call(ctx, q)
+	if err != nil {
+		return nil, err
+	}
+	return Read(response)
+}
+
+// Forget removes the streams of a source.
+func (r Remote) Forget(ctx context.Context, name string, source storage.Incarnation) error {
+	q := r.request(encodeForget(name, source))
+	q.Writes = true
+	_, err := r.Host.Call(ctx, q)
+	return err
+}
