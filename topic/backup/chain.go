@@ -232,6 +232,9 @@ func (c *chain) readFrame(version byte, kind frameKind, d *codec.Decoder) (accep
 			d.Failf("%v", err)
 		}
 
+	case frameMirrors:
+		c.readMirrors(d)
+
 	case frameGroup:
 		g := readGroup(d)
 		c.follow(d, frameKey{kind, g.group, g.topic, 0})

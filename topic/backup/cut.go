@@ -23,6 +23,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/machine/copystate"
 	"github.com/stelelog/stele/topic/internal/machine/fanstate"
 	"github.com/stelelog/stele/topic/internal/machine/groupstate"
+	"github.com/stelelog/stele/topic/internal/machine/mirrorstate"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 	"github.com/stelelog/stele/topic/internal/machine/txnstate"
 	"github.com/stelelog/stele/topic/internal/store/postponed"
@@ -79,6 +80,10 @@ func (f *frames) add(kind frameKind, parts ...[]byte) {
 	*f = append(*f, frame{kind, slices.Concat(parts...)})
 }
 
+func (f frames) has(kind frameKind) bool {
+	return slices.ContainsFunc(f, func(one frame) bool { return one.kind == kind })
+}
+
 // A view is a partition as of its latest cut.
 type view struct {
 	*partitionCopy
@@ -91,7 +96,8 @@ type view struct {
 	delivered  *copystate.State
 	previously *copystate.State // as of the cut before; nil if there was none
 
-	queues *queuestate.State // from step 1; nil if the topic has none
+	mirrors *mirrorstate.State
+	queues  *queuestate.State // from step 1; nil if the topic has none
 }
 
 // A coordinator is a partition that stores groups and transactions.
@@ -137,11 +143,14 @@ func (c *cutter) setRanges(ctx context.Context, b *writer) error {
 func (c *cutter) writeHead(b *writer) error {
 	// Use the oldest version that can hold the content, so that older releases can restore it.
 	b.out.version = b.header.version()
-	if slices.ContainsFunc(c.frames, func(f frame) bool { return f.kind == frameLedgers }) {
+	if c.frames.has(frameLedgers) {
 		b.out.version = version4
 	}
 	if c.clocks != nil {
 		b.out.version = version5
+	}
+	if c.frames.has(frameMirrors) {
+		b.out.version = version6
 	}
 
 	err := b.out.write(frameHeader, b.header.encode())
@@ -173,6 +182,7 @@ func (c *cutter) cutAsPlanned(ctx context.Context) error {
 
 	writers := []func(context.Context) error{
 		c.writeClocks,
+		c.writeMirrors,
 		c.writeGroups,
 		c.writeQueues,
 		c.writeRedrives,
@@ -233,7 +243,7 @@ func (c *cutter) noteVersion() {
 		kind := reserved.Kind(t.Name, t.Config)
 		libraryStore := kind != "" && kind != hostMachine
 		if libraryStore && c.Meta.Require(since.VersionedBackups) == nil {
-			c.header.topics[i].needs = c.Meta.ClusterVersion()
+			c.header.topics[i].needs = min(c.Meta.ClusterVersion(), since.NewestStoreCommands)
 		}
 
 		// Only its log shows whether a machine has had a leader or a load, and the header precedes that.
@@ -440,7 +450,7 @@ func (c *cutter) readEnd(ctx context.Context, v *view) error {
 	if c.holds != nil {
 		r = c.holds.request(cut.OpCut, v.Partition)
 	}
-	r.Features = cut.SetOf(ext.Relay, ext.Fanout)
+	r.Features = cut.SetOf(ext.Relay, ext.Fanout, ext.Mirrors)
 	s, err := c.call(ctx, v.Partition, r, v.paused)
 
 	// The start stays where it was when the hold began, because the queues of step 1
@@ -456,6 +466,7 @@ func (c *cutter) readEnd(ctx context.Context, v *view) error {
 	v.previously = v.delivered
 	v.delivered = decode[*copystate.State](&s, ext.Relay, copystate.Decode, &err)
 	v.fanout = decode[*fanstate.State](&s, ext.Fanout, fanstate.Decode, &err)
+	v.mirrors = decode[*mirrorstate.State](&s, ext.Mirrors, mirrorstate.Decode, &err)
 	return wrap(err, "read %v", v)
 }
 

@@ -15,15 +15,16 @@ import (
 	"github.com/stelelog/stele/topic/internal/machine/groupstate"
 )
 
-// A backup is a preamble and frames: the header, the state (kinds 12, 2, 5, 9, 11, 10, 6 and 7, in
+// A backup is a preamble and frames: the header, the state (kinds 12, 13, 2, 5, 9, 11, 10, 6 and 7, in
 // this order), the batches, the loss if there is any, and the end. Version 1, which is
 // written below cluster version 5, has only kinds 1 to 4. Version 3 has setting 18 or 19, and
 // is written only from cluster version 6. Version 4 has kind 11, and is written only from
 // cluster version 7. Version 5 has kind 12, and is written only from cluster version 8.
+// Version 6 has kind 13, and is written only from cluster version 10.
 // Fixed-size integers are little-endian.
 //
 //	preamble    0    8  "STELEBAK"
-//	            8    1  version   1 to 5
+//	            8    1  version   1 to 6
 //
 //	frame       0    4  n         size of the body, at most 32 MiB
 //	            4    1  kind
@@ -58,9 +59,10 @@ import (
 //	11 ledgers topic | partition | list of dead-letter topic | channel | ledger of package copystate,
 //	           with epoch 0; in place of kind 9 if letters were discarded, or redriven out of turn
 //	12 clocks  how the cluster's clocks were set, if they were: a line of package clustertime
+//	13 mirrors topic | the streams into all of its partitions: a state of package mirrorstate
 //
 // Topics are sorted by name, and other frames refer to them by index. Frames of kinds 2, 5,
-// 6 and 9 to 11 are sorted by their leading fields. Only the state of a chain's last backup is
+// 6, 9 to 11 and 13 are sorted by their leading fields. Only the state of a chain's last backup is
 // restored. The offsets of a partition's batches rise. Offsets are missing only in a
 // topic that is or was compacted, or below the partition's start.
 //
@@ -74,6 +76,7 @@ const (
 	version3 = 3
 	version4 = 4
 	version5 = 5
+	version6 = 6
 	maxBody  = 32 << 20
 )
 
@@ -93,6 +96,7 @@ const (
 	frameScheduled   frameKind = 10
 	frameLedgers     frameKind = 11
 	frameClocks      frameKind = 12
+	frameMirrors     frameKind = 13
 )
 
 // frameOrder lists the kinds of each version in the order in which they appear.
@@ -102,6 +106,7 @@ var frameOrder = map[byte][]frameKind{
 	version3: orderWithState,
 	version4: orderWithLedgers,
 	version5: slices.Insert(slices.Clone(orderWithLedgers), 1, frameClocks),
+	version6: slices.Insert(slices.Clone(orderWithLedgers), 1, frameClocks, frameMirrors),
 }
 
 var orderWithLedgers = slices.Insert(slices.Clone(orderWithState), slices.Index(orderWithState, frameRedrive)+1, frameLedgers)

@@ -198,6 +198,7 @@ func (r *restore) fill(ctx context.Context, archives []io.Reader) error {
 		r.restoreQueues,
 		r.rewindStores,
 		r.restoreRedrives,
+		r.restoreMirrors,
 		r.restoreSchedulers,
 		r.restoreAttachments,
 		r.restoreGroups,

@@ -1,0 +1,63 @@
+package backup
+
+import (
+	"context"
+
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/since"
+	"github.com/stelelog/stele/topic/internal/machine/mirrorstate"
+)
+
+// The position of a mirror is read from the same entry as the end of its partition. A mirror thus sends a restored
+// topic exactly the records that the backup lacks.
+
+func (c *cutter) writeMirrors(context.Context) error {
+	for i, views := range c.byTopic {
+		states := make([]*mirrorstate.State, len(views))
+		for p, v := range views {
+			states[p] = v.mirrors
+		}
+
+		if all := mirrorstate.Merge(states); len(all.Streams()) > 0 {
+			c.frames.add(frameMirrors, all.Append(appendNumbers(nil, i)))
+			c.header.topics[i].needs = max(c.header.topics[i].needs, since.MirrorStreams)
+		}
+	}
+	return nil
+}
+
+// readMirrors checks that the streams of a topic have their homes in its partitions.
+func (c *chain) readMirrors(d *codec.Decoder) {
+	t := readIndex(d)
+	c.follow(d, frameKey{frameMirrors, "", t, 0})
+	all, err := mirrorstate.Read(d.Rest())
+	if err != nil || len(all.Streams()) == 0 {
+		d.Failf("the mirrors of topic %d are malformed", t)
+		return
+	}
+
+	for p := range all.Split() {
+		if t >= len(c.seen) || int(p) >= len(c.seen[t]) {
+			d.Failf("partition %d of topic %d is not in the header", p, t)
+		}
+	}
+}
+
+func (r *restore) restoreMirrors(ctx context.Context) error {
+	var steps []task
+	for d := range r.chain.state.decoders(frameMirrors) {
+		t := r.stagedAt(readIndex(d))
+		if t == nil {
+			continue
+		}
+
+		all, _ := mirrorstate.Read(d.Rest()) // the chain has validated it
+		for p, streams := range all.Split() {
+			steps = append(steps, func(ctx context.Context) error {
+				remote := mirrorstate.Remote{Host: r.source, To: t.partition(p)}
+				return wrap(remote.Restore(ctx, streams), "restore the mirrors of %s/%d", t.Name, p)
+			})
+		}
+	}
+	return r.runAll(ctx, steps)
+}
