@@ -44,6 +44,7 @@ func (n *Node) registerMetrics() (unregister func(), err error) {
 		onceJoined(n, metrics.Consumers, func(p *parts) group.Stats { return p.groups.Stats() }),
 		onceJoined(n, metrics.Handlers, (*parts).handled),
 		onceJoined(n, metrics.ExpiredUnread, (*parts).expiredUnread),
+		onceJoined(n, metrics.Mirrors, (*parts).mirrors),
 		onceJoined(n, metrics.ConsumerLag, func(*parts) metrics.LagStats { return metrics.ReadLag(n.statusSource()) }),
 		onceJoined(n, metrics.Quarantine, func(p *parts) metrics.QuarantineStats { return p.topics.QuarantineTotals() }),
 		onceJoined(n, metrics.Transactions, func(p *parts) txn.Stats { return p.txns.Stats() }),
@@ -75,6 +76,7 @@ func (n *Node) clientMetrics() []metrics.Source {
 		onceJoined(n, metrics.Consumers, func(p *parts) group.Stats { return p.groups.Stats() }),
 		onceJoined(n, metrics.Handlers, (*parts).handled),
 		onceJoined(n, metrics.ExpiredUnread, (*parts).expiredUnread),
+		onceJoined(n, metrics.Mirrors, (*parts).mirrors),
 		onceJoined(n, metrics.Machines, func(p *parts) []status.Machine { return p.states.Status() }),
 		onceJoined(n, metrics.Transactions.Only("transactions_"), func(p *parts) txn.Stats { return p.txns.Stats() }),
 	}
@@ -85,6 +87,10 @@ func (n *Node) certificateMetrics() metrics.Source {
 }
 
 func (p *parts) handled() map[labeled.Key]*status.Handled { return p.groups.Internals().Handled.All() }
+
+func (p *parts) mirrors() map[status.MirrorKey]status.Mirror {
+	return p.topics.Internals().Mirrors.All()
+}
 
 func (p *parts) expiredUnread() uint64 { return p.topics.Internals().ExpiredUnread().Load() }
 

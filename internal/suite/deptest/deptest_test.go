@@ -131,7 +131,7 @@ func TestTopicLayers(t *testing.T) {
 
 func TestLibraryImportsNeitherRootNorRigs(t *testing.T) {
 	root := filepath.Join("..", "..", "..")
-	optional := []string{"internal/daemon", "topic/admin", "topic/archive", "topic/backup", "topic/kafka", "topic/kv", "topic/lease", "topic/schedule", "topic/service", "topic/state", "topic/statuspage", "topic/typed"}
+	optional := []string{"internal/daemon", "topic/admin", "topic/archive", "topic/backup", "topic/kafka", "topic/kv", "topic/lease", "topic/mirror", "topic/schedule", "topic/service", "topic/state", "topic/statuspage", "topic/typed"}
 	rig := regexp.MustCompile(`^internal/(testkit|suite|bench)/|/rig$`)
 	for _, pkg := range append(slices.Collect(maps.Keys(allowed)), "internal") {
 		for _, file := range sources(t, root, pkg) {

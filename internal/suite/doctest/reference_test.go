@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/topic/service"
 	"github.com/stelelog/stele/topic/state"
@@ -40,6 +41,9 @@ func TestMetricsTable(t *testing.T) {
 		_, err := state.Open(c.T.Context(), c.Node(0), "m", stateless{}, state.Config{})
 		require.NoError(c.T, err)
 		useQueueAndGroup(c)
+		c.Node(0).Internals().Topics.Internals().Mirrors.Add(status.MirrorKey{Source: "s", Topic: "t"}, func() status.Mirror {
+			return status.Mirror{LagKnown: true}
+		})
 		c.Node(0).Internals().Credentials.Follow(func() (*tls.Certificate, error) {
 			return &tls.Certificate{Leaf: &x509.Certificate{NotAfter: time.Now().Add(time.Hour)}}, nil
 		})

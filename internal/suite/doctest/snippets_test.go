@@ -28,6 +28,7 @@ var imports = map[string]string{
 
 	"kv":         module + "/topic/kv",
 	"lease":      module + "/topic/lease",
+	"mirror":     module + "/topic/mirror",
 	"queue":      module + "/topic/queue",
 	"schedule":   module + "/topic/schedule",
 	"service":    module + "/topic/service",

@@ -57,6 +57,7 @@ var drills = slices.Concat(
 	overloadDrills,
 	progressDrills,
 	groupDrills,
+	mirrorDrills,
 	unreportedDrills,
 	recurringDrills,
 	removedJobDrills,

@@ -61,6 +61,7 @@ func commands() []command {
 	all := append(generated(""), []command{
 		family("lease",
 			"show who holds leases (distributed locks), and revoke them"), family("schedule", "manage scheduled and recurring records"),
+		family("mirror", "list and forget the sources in other clusters that feed a topic"),
 		family("recurring", "show and run a service's recurring jobs"),
 		{"node", "-name NAME [-peers ...]", "run one node of a cluster, until SIGTERM or Ctrl-C", runNode},
 		{"join", "-name NAME -join ADDR,...", "run a node that joins a running cluster", runJoin},

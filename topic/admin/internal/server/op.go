@@ -81,7 +81,7 @@ const (
 func Operations() (all []*Op) {
 	declarations := slices.Concat(
 		topicOps(), settingsOps(), recordOps(), groupOps(), progressOps(), queueOps(), jobOps(), storeOps(), keyOps(),
-		attachmentOps(), pipelineOps(), backupOps(), memberOps(), quarantineOps(), nodeOps(),
+		attachmentOps(), mirrorOps(), pipelineOps(), backupOps(), memberOps(), quarantineOps(), nodeOps(),
 	)
 	for _, d := range declarations {
 		o := d.op()

@@ -1,0 +1,111 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/problem"
+)
+
+// The pauses between attempts double from firstPause. What needs a person is tried less often.
+const (
+	firstPause      = 50 * time.Millisecond
+	maxOutagePause  = 5 * time.Second
+	maxRefusedPause = 30 * time.Second
+)
+
+// kindOf returns the problem that an error amounts to if it lasts.
+func kindOf(err error) *problem.Kind {
+	_, refusedRecord := errors.AsType[*recordError](err)
+	_, tooOld := errors.AsType[*stele.ClusterVersionError](err)
+	switch {
+	case errors.Is(err, stele.ErrClosed): // a client has ended, and the next one takes over
+		return problem.MirrorStalled
+	case refusedRecord:
+		return problem.MirrorRecordRefused
+	case errors.Is(err, errDiverged):
+		return problem.MirrorDiverged
+	case errors.Is(err, stele.ErrMissedDelete):
+		return problem.MirrorMissedDelete
+	case tooOld, stele.OutcomeOf(err) == stele.OutcomeRefused:
+		return problem.MirrorRefused
+	}
+	return problem.MirrorStalled
+}
+
+func longestPause(err error) time.Duration {
+	if kindOf(err) == problem.MirrorStalled {
+		return maxOutagePause
+	}
+	return maxRefusedPause
+}
+
+// failures follows the failed attempts of one loop since its last progress. It is not safe for concurrent use.
+type failures struct {
+	list    *problem.List
+	subject problem.Subject
+	log     *zap.Logger
+
+	pause    time.Duration
+	trackers map[*problem.Kind]*problem.Tracker
+}
+
+func (j *job) newFailures() *failures {
+	node := j.node.Internals()
+	return &failures{
+		list:     node.Problems,
+		subject:  problem.Subject{Topic: j.cfg.Topic, Worker: j.cfg.Name},
+		log:      node.Logger.Named("mirror").With(zap.String("source", j.cfg.Name), zap.String("topic", j.cfg.Topic)),
+		trackers: map[*problem.Kind]*problem.Tracker{},
+	}
+}
+
+// pauseAfter reports an error, and waits until the next attempt is due.
+func (f *failures) pauseAfter(ctx context.Context, err error) {
+	if ctx.Err() != nil {
+		return // the error is only that of the end
+	}
+
+	kind := kindOf(err)
+	if kind != problem.MirrorStalled {
+		// A refusal ends an outage or an earlier refusal. An outage ends no refusal, which may well still hold.
+		f.endAllBut(kind)
+	}
+	if f.trackers[kind] == nil {
+		f.trackers[kind] = f.list.Track(kind)
+		f.logFirst(kind, err)
+	}
+	f.trackers[kind].Fail(f.subject, err)
+
+	f.pause = backoff.Next(f.pause, firstPause, longestPause(err))
+	_ = clock.Sleep(ctx, f.pause, nil)
+}
+
+func (f *failures) logFirst(kind *problem.Kind, err error) {
+	if kind == problem.MirrorStalled {
+		f.log.Info("a mirror is interrupted, and keeps trying", zap.Error(err))
+	} else {
+		f.log.Warn("a mirror is refused, and keeps trying", zap.Error(err))
+	}
+}
+
+// end notes progress, or the end of the loop.
+func (f *failures) end() {
+	f.endAllBut(nil)
+	f.pause = 0
+}
+
+func (f *failures) endAllBut(keep *problem.Kind) {
+	for kind, t := range f.trackers {
+		if kind != keep {
+			t.End()
+			delete(f.trackers, kind)
+		}
+	}
+}

@@ -1,0 +1,121 @@
+// Package mirror copies a topic to another cluster, exactly once and in order.
+//
+// A site or device writes to its own node, also while it is offline, and forwards the records when it can:
+//
+//	centre := mirror.Dial(stele.ClientConfig{Cluster: "centre", Addrs: addrs, Secret: secret})
+//	defer centre.Close()
+//
+//	go centre.Pull(ctx, node, mirror.Config{Topic: "settings"})
+//	return centre.Push(ctx, node, mirror.Config{Name: "shop-17", Topic: "readings"})
+//
+// Each partition of the source is a stream. Its records go to one partition of the destination, which stores the
+// stream's position in the same log entry as the records. The sender keeps no state, so it can stop or crash at any time.
+// Many sources can feed one topic, and several nodes can run the same mirror.
+//
+// A record keeps its key, value, headers and timestamp, and gets up to two more headers:
+//
+//	stele-mirror-source   the Config.Name of its source
+//	stele-mirror-lost     how many records before it the source removed before they were copied, in decimal
+//
+// The destination needs cluster version 10. The manual's page on mirrors, docs/mirrors.md, has the limits.
+package mirror
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/invalid"
+	"github.com/stelelog/stele/storage"
+)
+
+// Config describes a mirror. Only Topic is required.
+type Config struct {
+	// Topic is the topic to copy.
+	Topic string
+	// To is the topic that receives the records. The default is Topic. A mirror creates neither topic, and waits
+	// while one is missing.
+	To string
+	// Name identifies the source at the destination, and follows the rules for the name of a topic. The default is the name
+	// of the source's cluster. Give each device its own name, and keep it: under another name, everything is copied again.
+	Name string
+	// Start is where a stream begins that the destination does not know. The default is the first record. A source
+	// topic that was recreated or restored has new streams. FromEnd stands for the time of the call, also while offline.
+	Start stele.Start
+}
+
+// Push copies a topic of node's cluster to the remote cluster. node may be a member or a client. The user of the
+// source needs the right to read, and that of the destination the right to write.
+//
+// Push runs until ctx ends, and then returns ctx.Err(). It returns an error that matches stele.ErrClosed once node or r is
+// closed or has failed. It returns a *stele.InvalidError for an invalid Config, and a *stele.ConfigError for an invalid
+// configuration of r. It retries after every other error, and node lists lasting ones as the problems mirror_refused and
+// mirror_stalled. A stream that has stopped does not hold up the others.
+//
+// A mirror does not keep its source from removing records. It uses up to about 100 MiB of memory for a backlog.
+func (r *Remote) Push(ctx context.Context, node *stele.Node, cfg Config) error {
+	return r.run(ctx, node, cfg, push)
+}
+
+// Pull copies a topic of the remote cluster to node's cluster. It is otherwise like Push, except that the records cross
+// the link in the batches and with the compression that their producers chose.
+func (r *Remote) Pull(ctx context.Context, node *stele.Node, cfg Config) error {
+	return r.run(ctx, node, cfg, pull)
+}
+
+type direction bool
+
+const (
+	push direction = true
+	pull direction = false
+)
+
+func (r *Remote) run(ctx context.Context, node *stele.Node, cfg Config, d direction) error {
+	switch {
+	case ctx == nil:
+		return invalid.Field("ctx", "nil", "a context")
+	case node == nil:
+		return invalid.Field("node", "nil", "a member or client")
+	}
+
+	cluster := r.cluster
+	if d == push {
+		cluster = node.Internals().Status().Cluster
+	}
+	cfg, err := cfg.resolve(cluster, time.Now())
+	if err != nil {
+		return err
+	}
+
+	j := &job{
+		cfg:       cfg,
+		direction: d,
+		node:      node,
+		remote:    r,
+		slots:     make(chan struct{}, maxRequests),
+	}
+	return j.run(ctx)
+}
+
+// resolve validates c and returns it with its defaults. cluster is the name of the source's cluster.
+func (c Config) resolve(cluster string, now time.Time) (Config, error) {
+	c.To = cmp.Or(c.To, c.Topic)
+	c.Name = cmp.Or(c.Name, cluster)
+
+	// The first contact may be days away, and the records written until then must not be left out.
+	if c.Start == stele.FromEnd() {
+		c.Start = stele.FromTime(now.Add(time.Nanosecond)) // append times are whole milliseconds, and this is the next
+	}
+
+	return c, cmp.Or(checkName("Topic", c.Topic), checkName("To", c.To), checkName("Name", c.Name))
+}
+
+func checkName(field, name string) error {
+	if storage.ValidateName(name) == nil {
+		return nil
+	}
+	allowed := fmt.Sprintf("a name of 1 to %d letters, digits, '.', '_' or '-'", storage.MaxNameLength)
+	return invalid.Field("Config."+field, fmt.Sprintf("%.80q", name), allowed)
+}

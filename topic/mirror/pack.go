@@ -1,0 +1,226 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"strconv"
+	"time"
+
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/access/tap"
+	"github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/machine/mirrorstate"
+	"github.com/stelelog/stele/topic/record"
+)
+
+const (
+	headerSource = "stele-mirror-source"
+	headerLost   = "stele-mirror-lost"
+
+	// maxRead bounds one read of the source, and maxRequest a request after compression. Both are in bytes, and one
+	// batch or record may exceed them.
+	maxRead    = 2 << 20
+	maxRequest = 4 << 20
+)
+
+// A recordError says why the destination does not take a record.
+type recordError struct {
+	offset storage.Offset
+	err    error
+}
+
+func (e *recordError) Error() string {
+	return fmt.Sprintf("the record at offset %d: %v", e.offset, e.err)
+}
+func (e *recordError) Unwrap() error { return e.err }
+
+// A packet is a request, and the state of its stream once the destination has taken it.
+type packet struct {
+	request mirrorstate.Batches
+	count   int // of its batches
+	size    int // the bytes that count against the pace
+
+	mark    mirrorstate.Mark
+	at      ext.Position
+	skipped uint64
+}
+
+// A packer builds a packet.
+type packer struct {
+	packet
+	s           *stream
+	destination metastore.Topic
+	builder     *batch.Builder
+	after       ext.Mark // the mark before the builder's records
+	name        []byte
+	headers     []record.Header // reused for each record
+}
+
+// pack reads the next records from a node. The packet may have none, if there were only holes or removed records.
+func (s *stream) pack(ctx context.Context, node storage.NodeID) (packet, error) {
+	destination, err := s.to.current()
+	if err != nil {
+		return packet{}, err
+	}
+
+	p := packer{
+		packet:      packet{mark: s.stored.Mark, at: s.at, skipped: s.skipped},
+		s:           s,
+		destination: destination,
+		builder:     s.builders.Get(time.Time{}),
+		after:       s.stored.Mark.Mark,
+		name:        []byte(s.stored.Name),
+	}
+	defer s.builders.Put(p.builder)
+
+	for more := true; more && err == nil; {
+		more, err = p.read(ctx, node)
+	}
+	p.finishBatch()
+
+	// The records before an error are sent first. The next read then meets it again.
+	if p.count > 0 {
+		err = nil
+	}
+	return p.packet, err
+}
+
+// read adds the result of one read, and reports whether the packet should get another.
+func (p *packer) read(ctx context.Context, node storage.NodeID) (more bool, _ error) {
+	s := p.s
+	got, err := s.log.Read(ctx, node, p.at, min(s.pace.bytes-p.size, maxRead))
+	if gone, ok := errors.AsType[*record.OutOfRangeError](err); ok && gone.Start > p.at.Offset {
+		p.skipped += uint64(gone.Start - p.at.Offset)
+		p.at.Offset = gone.Start
+		return false, nil
+	}
+	if err != nil {
+		return false, fmt.Errorf("read the source at offset %d: %w", p.at.Offset, err)
+	}
+	s.trusted = time.Now()
+	s.noteEnd(max(got.End, s.end))
+
+	from := p.at.Offset
+	if full, err := p.addAll(ctx, got); full || err != nil {
+		return false, err
+	}
+	p.at = got.Next
+
+	// For Pull, the read is what crosses the link.
+	if s.direction == pull {
+		p.size = len(got.Batches)
+		return false, nil
+	}
+	return from < p.at.Offset && p.at.Offset < got.End && p.size < s.pace.bytes, nil
+}
+
+// addAll adds the records of a read, unless the packet is full before.
+func (p *packer) addAll(ctx context.Context, got tap.Read) (full bool, _ error) {
+	for r, err := range p.s.records(got.Batches, p.at.Offset, got.Next.Offset) {
+		if err != nil {
+			return false, err
+		}
+		if p.isFull(r.Size()) {
+			return true, nil
+		}
+
+		next := got.Next
+		next.Offset = r.offset + 1
+		if err := p.add(ctx, *r.Record, next); err != nil {
+			return false, &recordError{r.offset, err}
+		}
+	}
+	return false, nil
+}
+
+// isFull reports whether a record of a size must wait for the next packet.
+func (p *packer) isFull(size int) bool {
+	if p.count == 0 && p.builder.Count() == 0 {
+		return false
+	}
+
+	// Pull takes all that it has downloaded, or it would download the rest again.
+	paced := p.s.direction == push && p.size >= p.s.pace.bytes
+	return paced || len(p.request)+p.builder.Size()+size > p.s.to.env.Admit.Limit.Half(maxRequest)
+}
+
+// add adds a record, after which the source continues at next.
+func (p *packer) add(ctx context.Context, r record.Record, next ext.Position) error {
+	p.headers = append(append(p.headers[:0], r.Headers...), record.Header{Key: headerSource, Value: p.name})
+	if p.skipped > 0 {
+		p.headers = append(p.headers, record.Header{Key: headerLost, Value: strconv.AppendUint(nil, p.skipped, 10)})
+	}
+	r.Headers = p.headers
+
+	// As for any producer, it is the sender that applies the destination's rules.
+	if err := p.s.to.env.Admit.Check(ctx, &p.destination, r); err != nil {
+		return err
+	}
+
+	if p.builder.Size()+r.Size() > min(int(p.destination.Config.MaxBatchBytes), record.TargetBatchSize) {
+		p.finishBatch()
+	}
+	before := p.builder.Size()
+	p.builder.Append(&r)
+	p.size += p.builder.Size() - before
+
+	p.mark = mirrorstate.Mark{
+		Position:    next,
+		Fingerprint: fingerprint(&r),
+		Lost:        p.mark.Lost + p.skipped,
+	}
+	p.at = next
+	p.skipped = 0
+	return nil
+}
+
+// finishBatch moves the builder's records into the request.
+func (p *packer) finishBatch() {
+	if p.builder.Count() == 0 {
+		return
+	}
+
+	span := mirrorstate.Span{
+		Stream: p.s.stored.ID(),
+		After:  p.after,
+		Next:   p.mark,
+	}
+	encoded := p.builder.Build(batch.Info{Incarnation: p.destination.Incarnation, Codec: record.CodecZstd})
+	p.request = p.request.Add(span, encoded)
+	p.count++
+
+	p.after = p.mark.Mark
+	p.builder.Reset(time.Time{})
+}
+
+// A sourceRecord is borrowed until the next one is read.
+type sourceRecord struct {
+	*record.Record
+	offset storage.Offset
+}
+
+// records yields the records of verified batches that have offsets in the range from from up to end.
+func (j *job) records(batches []byte, from, end storage.Offset) iter.Seq2[sourceRecord, error] {
+	return func(yield func(sourceRecord, error) bool) {
+		it := j.builders.GetRecords()
+		defer j.builders.PutRecords(it)
+
+		for len(batches) > 0 {
+			var b batch.Batch
+			b, batches = batch.Split(batches)
+			for it.Reset(b); it.Next(); {
+				if offset := it.Offset(); offset >= from && offset < end && !yield(sourceRecord{it.Record(), offset}, nil) {
+					return
+				}
+			}
+			if it.Err() != nil {
+				yield(sourceRecord{}, it.Err())
+				return
+			}
+		}
+	}
+}
