@@ -164,7 +164,7 @@ func (p part) estimate() (total time.Duration) {
 		total += time.Duration(c.Keys) * 60 * time.Microsecond // to fill a store
 		fill := time.Duration(c.LoadBytes/mib) * 15 * time.Millisecond
 		switch c.Mode {
-		case "consume", "restart":
+		case "consume", "restart", "mirror":
 			total += fill + time.Second
 		case "coldread":
 			total += fill + c.Warmup

@@ -29,6 +29,7 @@ var modes = map[string]func(*run, context.Context) error{
 	"latency":       (*run).latency,
 	"consume":       (*run).consume,
 	"coldread":      (*run).coldRead,
+	"mirror":        (*run).mirror,
 	"group":         (*run).group,
 	"queue":         (*run).queue,
 	"idle":          (*run).idle,

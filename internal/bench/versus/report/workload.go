@@ -164,7 +164,7 @@ func (w *workload) modeTerms() []string {
 		if w.Sync {
 			terms = append(terms, "separate Receive and Ack")
 		}
-	case "consume", "coldread", "restart":
+	case "consume", "coldread", "restart", "mirror":
 		terms = []string{byteSize(w.LoadBytes) + " of " + size + " records", partitions}
 	case "failover":
 		terms = []string{"crash under load", partitions}
