@@ -2,13 +2,13 @@ package stele_test
 
 import (
 	"context"
-	"net"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/freeport"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 )
 
@@ -51,15 +51,6 @@ func singleNodeDir(t *testing.T) string {
 }
 
 // freeAddrs returns different addresses on which nothing listens.
-func freeAddrs(t *testing.T, n int) (addrs []string) {
-	for range n {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		require.NoError(t, err)
-		defer l.Close()
-		addrs = append(addrs, l.Addr().String())
-	}
-	return addrs
-}
 
 func TestTheManualGrowsASingleNode(t *testing.T) {
 	longtest.Skip(t) // it needs sockets, and so waits for the promotions in real time
@@ -67,7 +58,7 @@ func TestTheManualGrowsASingleNode(t *testing.T) {
 	defer cancel()
 
 	dirs := []string{singleNodeDir(t), t.TempDir(), t.TempDir()}
-	nodes, err := grow(ctx, dirs, freeAddrs(t, 3), []byte("sixteen bytes or more"))
+	nodes, err := grow(ctx, dirs, freeport.Addrs(t, 3), []byte("sixteen bytes or more"))
 	for _, node := range nodes {
 		defer node.Abort()
 	}
@@ -90,7 +81,7 @@ func TestTheManualGrowsASingleNode(t *testing.T) {
 func TestInitialMembersOnASingleNodesDirectorySayHowToGrow(t *testing.T) {
 	dir := singleNodeDir(t)
 	for name, want := range map[string]any{"a": new(*stele.IdentityError), "node-1": new(*stele.ConfigError)} {
-		addrs := freeAddrs(t, 3)
+		addrs := freeport.Addrs(t, 3)
 		_, err := stele.Open(t.Context(), stele.Config{
 			Name:           name,
 			Dir:            dir,

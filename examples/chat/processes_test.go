@@ -5,7 +5,6 @@ package main
 import (
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -19,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/testkit/browser"
+	"github.com/stelelog/stele/internal/testkit/freeport"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 )
 
@@ -56,14 +56,10 @@ func (d *deployment) chooseAddresses(nodes int) {
 	via := &http.Transport{}
 	d.t.Cleanup(via.CloseIdleConnections)
 
-	for i := range nodes {
-		port, err := net.Listen("tcp", "127.0.0.1:0")
-		require.NoError(d.t, err)
-		defer port.Close()
-
-		d.nodes = append(d.nodes, client{via: via, addr: port.Addr().String()})
+	for i, addr := range freeport.Addrs(d.t, nodes) {
+		d.nodes = append(d.nodes, client{via: via, addr: addr})
 		if nodes > 1 {
-			d.members = append(d.members, fmt.Sprintf("n%d=%s", i, port.Addr()))
+			d.members = append(d.members, fmt.Sprintf("n%d=%s", i, addr))
 		}
 	}
 }

@@ -7,7 +7,6 @@ import (
 	"flag"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -21,6 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
+	"github.com/stelelog/stele/internal/testkit/freeport"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/platform"
 	"github.com/stelelog/stele/metastore"
@@ -90,7 +90,7 @@ var effect = regexp.MustCompile(`(?m)^effect: .*\n(  .*\n)*`)
 func TestReleasedBehavior(t *testing.T) {
 	longtest.Skip(t) // real time: a process
 	platform.NeedUnix(t, "signals")
-	dir, addr, peer := t.TempDir(), freeAddr(t), freeAddr(t)
+	dir, addr, peer := t.TempDir(), freeport.Addr(t), freeport.Addr(t)
 	program, err := os.Executable()
 	require.NoError(t, err)
 	node := exec.CommandContext(t.Context(), program, "node", "-name", "a", "-dir", filepath.Join(dir, "a"), "-peers", "a="+peer+"@"+addr)
@@ -127,13 +127,6 @@ func TestReleasedBehavior(t *testing.T) {
 		}
 		assert.True(t, ok, "%s\nwant:\n%s\ngot:\n%s", step, want, got)
 	})
-}
-
-func freeAddr(t *testing.T) string {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	defer l.Close()
-	return l.Addr().String()
 }
 
 // request sends "METHOD PATH [BODY]" and returns the response's status, type and body.

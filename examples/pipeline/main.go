@@ -10,50 +10,29 @@ import (
 	"errors"
 	"fmt"
 	"log"
-	"os"
-	"os/signal"
 	"strconv"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/examples/internal/demo"
 )
 
 const orders = 900
 
 func main() {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer stop()
-	if err := run(ctx); err != nil {
+	if err := demo.Run(run); err != nil {
 		log.Fatal(err)
 	}
 }
 
-func run(ctx context.Context) error {
-	dir, err := os.MkdirTemp("", "stele-pipeline-")
-	if err != nil {
-		return err
-	}
-	defer os.RemoveAll(dir)
-
+func run(ctx context.Context, cluster *demo.Cluster) error {
 	var workers sync.WaitGroup
 	defer workers.Wait()
-	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	configs, err := configure(dir)
-	if err != nil {
-		return err
-	}
-	nodes := make([]*stele.Node, len(configs))
-	for i, config := range configs {
-		if nodes[i], err = stele.Open(ctx, config); err != nil {
-			return err
-		}
-		defer nodes[i].Abort()
-	}
-
+	nodes := cluster.Nodes[:]
 	for _, node := range nodes {
 		if err := setUp(ctx, node); err != nil {
 			return err
@@ -77,13 +56,12 @@ func run(ctx context.Context) error {
 	}
 
 	// Orders that a crashed node had not delivered are on its disk.
-	for _, config := range configs[1:] {
-		fmt.Println("restarting", config.Name)
-		node, err := reopen(ctx, config)
+	for _, i := range []int{1, 2} {
+		fmt.Println("restarting", cluster.Nodes[i].Name())
+		node, err := cluster.Restart(ctx, i)
 		if err != nil {
 			return err
 		}
-		defer node.Abort()
 		workers.Go(func() { transform(ctx, node) })
 	}
 	return verify(ctx, nodes[0])

@@ -9,15 +9,13 @@ import (
 	"errors"
 	"fmt"
 	"log"
-	"os"
-	"os/signal"
 	"strconv"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/examples/internal/demo"
 	"github.com/stelelog/stele/topic/queue"
 )
 
@@ -28,33 +26,18 @@ const (
 )
 
 func main() {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer stop()
-	if err := run(ctx); err != nil {
+	if err := demo.Run(run); err != nil {
 		log.Fatal(err)
 	}
 }
 
-func run(ctx context.Context) error {
-	dir, err := os.MkdirTemp("", "stele-workqueue-")
-	if err != nil {
-		return err
-	}
-	defer os.RemoveAll(dir)
-
+func run(ctx context.Context, cluster *demo.Cluster) error {
 	var workers sync.WaitGroup
 	defer workers.Wait()
-	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	nodes, err := startCluster(ctx, dir)
-	for _, node := range nodes {
-		defer node.Abort()
-	}
-	if err != nil {
-		return err
-	}
-
+	nodes := cluster.Nodes[:]
 	if err := submit(ctx, nodes[0]); err != nil {
 		return err
 	}
@@ -64,7 +47,7 @@ func run(ctx context.Context) error {
 	var calls atomic.Int64
 	handle := func(_ context.Context, m stele.QueueMessage) error {
 		if calls.Add(1) == tasks/2 {
-			fmt.Println("crashing node-0")
+			fmt.Println("crashing", nodes[0].Name())
 			nodes[0].Abort()
 		}
 

@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/freeport"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/transport"
 	"github.com/stelelog/stele/transport/httptransport"
@@ -32,7 +33,7 @@ func conform(t *testing.T, s site) {
 				_, hostPort, _ := strings.Cut(addr, "://")
 				return s.transport(t, hostPort)
 			},
-			Nobody:   "http://" + freePort(t),
+			Nobody:   "http://" + freeport.Addr(t),
 			MaxFrame: maxFrame,
 		}
 	}})

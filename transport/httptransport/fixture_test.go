@@ -194,9 +194,3 @@ func requireEcho(t testing.TB, conn net.Conn) {
 }
 
 // freePort returns a loopback address at which nothing listens.
-func freePort(t testing.TB) string {
-	port, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	defer port.Close()
-	return port.Addr().String()
-}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/freeport"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 )
 
@@ -48,7 +49,7 @@ func nginx(t *testing.T, directives string) func(testing.TB, *httptest.Server) s
 
 	return func(t testing.TB, backend *httptest.Server) string {
 		dir := t.TempDir()
-		addr := freePort(t)
+		addr := freeport.Addr(t)
 		config := filepath.Join(dir, "nginx.conf")
 		require.NoError(t, os.WriteFile(config, fmt.Appendf(nil, nginxConfig, addr, backend.URL, directives), 0o600))
 

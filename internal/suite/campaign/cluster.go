@@ -7,7 +7,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -19,6 +18,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/testkit/freeport"
 )
 
 // cluster is a number of nodes, each a process of examples/cluster. Some of them
@@ -36,24 +36,24 @@ func nodeName(i int) string { return string(rune('a' + i)) }
 // newCluster has n initial members, and spare nodes that join when they are
 // started.
 func newCluster(binary, dir string, n, spare int, w *network) (*cluster, error) {
-	ports, err := freePorts(2 * (n + spare))
+	free, err := freeport.Find(2 * (n + spare))
 	if err != nil {
 		return nil, err
 	}
 	c := &cluster{binary: binary, dir: dir, net: w, http: &http.Client{Timeout: 3 * time.Second}}
 	var peers, addrs []string
 	for i := range n + spare {
-		addrs = append(addrs, w.addr(i, 0, ports))
+		addrs = append(addrs, w.addr(i, 0, free))
 	}
 	for i := range n {
-		peers = append(peers, fmt.Sprintf("%s=%s@%s", nodeName(i), addrs[i], w.addr(i, 1, ports)))
+		peers = append(peers, fmt.Sprintf("%s=%s@%s", nodeName(i), addrs[i], w.addr(i, 1, free)))
 	}
 	for i := range n + spare {
-		x := &node{name: nodeName(i), addr: addrs[i], http: w.addr(i, 1, ports)}
+		x := &node{name: nodeName(i), addr: addrs[i], http: w.addr(i, 1, free)}
 		x.dir = filepath.Join(dir, x.name)
 		x.log = filepath.Join(dir, x.name+".log")
 		args := []string{binary, "node", "-name", x.name, "-dir", x.dir}
-		x.joins = w.inside(i, append(args, "-join", strings.Join(addrs, ","), "-advertise", w.addr(i, 0, ports), "-http", x.http)...)
+		x.joins = w.inside(i, append(args, "-join", strings.Join(addrs, ","), "-advertise", w.addr(i, 0, free), "-http", x.http)...)
 		x.command = x.joins
 		if i < n {
 			x.command = w.inside(i, append(args, "-peers", strings.Join(peers, ","))...)
@@ -92,19 +92,6 @@ func (c *cluster) after(node int) int {
 		}
 	}
 	return node
-}
-
-// freePorts finds ports of loopback that are not in use.
-func freePorts(n int) (ports []int, err error) {
-	for range n {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			return nil, err
-		}
-		defer l.Close()
-		ports = append(ports, l.Addr().(*net.TCPAddr).Port)
-	}
-	return ports, nil
 }
 
 // node is one process after the other over one directory.

@@ -77,9 +77,9 @@ func (w *network) inside(node int, args ...string) []string {
 }
 
 // addr is where a node has its n-th port.
-func (w *network) addr(node, n int, ports []int) string {
+func (w *network) addr(node, n int, free []string) string {
 	if w.tag == "" {
-		return fmt.Sprintf("127.0.0.1:%d", ports[2*node+n])
+		return free[2*node+n]
 	}
 	return fmt.Sprintf("%s:%d", w.subnet(node+1), 7100+1000*n)
 }

@@ -18,6 +18,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/internal/testkit/freeport"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 )
 
@@ -51,7 +52,7 @@ func TestCertMistakes(t *testing.T) {
 // Not parallel: a forked child briefly holds the directory locks of other tests.
 func TestASecureClusterIsRenewedWhileItRuns(t *testing.T) {
 	longtest.Skip(t)
-	certs, addrs := t.TempDir(), freeAddrs(t, 7)
+	certs, addrs := t.TempDir(), freeport.Addrs(t, 7)
 	mustRun(t, "", "cert", "init", "-dir", certs, "-members", "a,b,c", "-clients", "mailer", "-valid", "10m")
 	peers, kafka := fmt.Sprintf("a=%s@%s,b=%s@%s,c=%s@%s", addrs[0], addrs[1], addrs[2], addrs[3], addrs[4], addrs[5]), addrs[6]
 	for _, name := range []string{"a", "b", "c"} {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/freeport"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 )
 
@@ -25,10 +26,10 @@ func TestKafkaFlags(t *testing.T) {
 // Not parallel: a forked child briefly holds the directory locks of other tests.
 func TestKafkaProcess(t *testing.T) {
 	program := longtest.Program(t, "kcat")
-	token, addr := rand.Text(), freeAddr(t)
+	token, addr := rand.Text(), freeport.Addr(t)
 	tokenFile := saveUTF16(t, token)
-	p := &process{t: t, name: "a", http: freeAddr(t), dir: filepath.Join(t.TempDir(), "a")}
-	p.join = []string{"-peers", fmt.Sprintf("a=%s@%s", freeAddr(t), p.http), "-kafka", addr, "-api-token-file", tokenFile}
+	p := &process{t: t, name: "a", http: freeport.Addr(t), dir: filepath.Join(t.TempDir(), "a")}
+	p.join = []string{"-peers", fmt.Sprintf("a=%s@%s", freeport.Addr(t), p.http), "-kafka", addr, "-api-token-file", tokenFile}
 	p.start()
 	access := []string{"-http", p.http, "-api-token-file", tokenFile, "-topic", "t", "-timeout", "2m"}
 	mustRun(t, "", append([]string{"create"}, access...)...)

@@ -20,6 +20,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/internal/testkit/freeport"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
@@ -74,7 +75,7 @@ cluster 00000000000000000000000000000000
 
 // addNode is a node that joins a running cluster.
 func addNode(t *testing.T, name, dir string, at ...string) *process {
-	free := freeAddrs(t, 2)
+	free := freeport.Addrs(t, 2)
 	p := &process{t: t, name: name, http: free[0], dir: filepath.Join(dir, name)}
 	p.join = []string{"-join", strings.Join(at, ","), "-advertise", free[1], "-http", p.http}
 	return p
@@ -220,7 +221,7 @@ func TestFourthProcess(t *testing.T) {
 func TestJoinsNobody(t *testing.T) {
 	longtest.Skip(t) // real time: a process
 	defer http.DefaultClient.CloseIdleConnections()
-	p := addNode(t, "d", t.TempDir(), freeAddr(t))
+	p := addNode(t, "d", t.TempDir(), freeport.Addr(t))
 	p.start()
 	p.waitAnswer(`"code":"joining"`)
 	require.Zero(t, p.end(os.Interrupt))

@@ -15,7 +15,6 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -23,6 +22,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/internal/testkit/freeport"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/platform"
 	"github.com/stelelog/stele/topic/admin/internal/client"
@@ -49,7 +49,7 @@ func startProcesses(t *testing.T, flags ...string) []*process {
 	dir := t.TempDir()
 	var nodes []*process
 	var peers []string
-	free := freeAddrs(t, 6)
+	free := freeport.Addrs(t, 6)
 	for i, name := range []string{"a", "b", "c"} {
 		p := &process{t: t, name: name, http: free[2*i], dir: filepath.Join(dir, name), flags: flags}
 		peers = append(peers, fmt.Sprintf("%s=%s@%s", name, free[2*i+1], p.http))
@@ -63,31 +63,6 @@ func startProcesses(t *testing.T, flags ...string) []*process {
 		p.waitReady()
 	}
 	return nodes
-}
-
-// freeAddr is an address that nobody listens on now.
-func freeAddr(t *testing.T) string { return freeAddrs(t, 1)[0] }
-
-// Nodes get ports below those that systems give to whoever asks for any: while a node
-// does not run, a test of another package could be given its port.
-const firstPort, ports = 20_000, 10_000
-
-// portsTried counts, so that none is given twice.
-var portsTried atomic.Int64
-
-// freeAddrs are several, all different.
-func freeAddrs(t *testing.T, n int) (addrs []string) {
-	begin := int64(os.Getpid()) * 101 // away from another run of these tests
-	for tries := 0; len(addrs) < n; tries++ {
-		l, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", firstPort+(begin+portsTried.Add(1))%ports))
-		if err != nil {
-			require.Less(t, tries, ports, "no port is free: %v", err)
-			continue
-		}
-		require.NoError(t, l.Close())
-		addrs = append(addrs, l.Addr().String())
-	}
-	return addrs
 }
 
 func (p *process) start() {
@@ -268,7 +243,7 @@ func TestProcessEnds(t *testing.T) {
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer taken.Close()
-	p := &process{t: t, name: "a", http: freeAddr(t), dir: filepath.Join(t.TempDir(), "a")}
+	p := &process{t: t, name: "a", http: freeport.Addr(t), dir: filepath.Join(t.TempDir(), "a")}
 	p.peers = fmt.Sprintf("a=%s@%s", taken.Addr(), p.http)
 	p.start()
 	_ = p.cmd.Wait()
@@ -278,7 +253,7 @@ func TestProcessEnds(t *testing.T) {
 	require.Contains(t, string(text), "address already in use")
 
 	// Nobody else is up: it waits for them, and stops when it is told to.
-	p.peers = fmt.Sprintf("a=%s@%s,b=%s", freeAddr(t), p.http, freeAddr(t))
+	p.peers = fmt.Sprintf("a=%s@%s,b=%s", freeport.Addr(t), p.http, freeport.Addr(t))
 	p.start()
 	p.waitAnswer(`"code":"waiting-for-members"`)
 	http.DefaultClient.CloseIdleConnections()

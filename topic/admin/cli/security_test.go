@@ -19,6 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/freeport"
 )
 
 // saveUTF16 writes ASCII text as Windows PowerShell does and returns the path.
@@ -70,9 +71,9 @@ func TestSecuredProcess(t *testing.T) {
 	cert, key := selfSigned(t)
 	secret, token := rand.Text(), rand.Text()
 	tokenFile := saveUTF16(t, token+"\n")
-	p := &process{t: t, name: "a", http: freeAddr(t), dir: filepath.Join(t.TempDir(), "a")}
+	p := &process{t: t, name: "a", http: freeport.Addr(t), dir: filepath.Join(t.TempDir(), "a")}
 	p.join = []string{
-		"-peers", fmt.Sprintf("a=%s@%s", freeAddr(t), p.http), "-log", "debug",
+		"-peers", fmt.Sprintf("a=%s@%s", freeport.Addr(t), p.http), "-log", "debug",
 		"-tls-cert", cert, "-tls-key", key, "-tls-ca", cert, "-secret-file", saveUTF16(t, secret),
 		"-http-cert", cert, "-http-key", key, "-api-token-file", tokenFile,
 	}
