@@ -30,9 +30,11 @@ type (
 	Start = topic.Start
 )
 
-// FromStart starts at the oldest retained record. In a partition that has lost records before, a topic
-// reader or consumer only logs a warning if records that are older than itself expire unread. After a
-// restart from a later cursor, and on a compacted topic after the first fetch, any gap is an
+// FromStart starts at the oldest retained record. A new group or topic reader gets every record that is
+// written after it begins, or an error. The same holds for older records if their partition has not lost any
+// yet. Otherwise it gets the older records that are still there, and those that expire first are only a warning.
+//
+// After a restart from a later cursor, and on a compacted topic after the first fetch, any gap is an
 // [*OutOfRangeError]. Use [FromTime] or set SkipRemoved to avoid that error.
 func FromStart() Start { return topic.FromStart() }
 

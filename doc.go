@@ -108,6 +108,5 @@
 //
 // The module's docs directory has a page for each feature, and covers architecture,
 // guarantees, configuration, operations, recovery, security, metrics, events, testing and
-// performance. Start with docs/choosing.md, which compares the features, and docs/lifecycle.md,
-// which follows a cluster from bootstrap to decommission.
+// performance. Start with docs/README.md, which has a reading order for each task.
 package stele
