@@ -23,6 +23,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/freeport"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/topic/backup"
 )
@@ -127,10 +128,7 @@ func deploy(t *testing.T) *deployment {
 	out, err := exec.CommandContext(t.Context(), "go", "build", "-o", d.program, ".").CombinedOutput()
 	require.NoError(t, err, "%s", out)
 
-	port, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	defer port.Close()
-	d.listen = port.Addr().String()
+	d.listen = freeport.Addr(t)
 	d.link = newLink(t, d.listen)
 	return d
 }

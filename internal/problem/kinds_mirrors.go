@@ -23,14 +23,14 @@ var (
 	}
 	MirrorRecordRefused = MirrorRefused.variant("If the destination does not take a record",
 		"Change the destination so that it takes the record, for example by raising its limit on the size of records. "+
-			"To give the record up instead, delete the source's records up to and including the offset in the detail, with "+
-			"`stele trim`. They then count as lost.")
+			"To give the record up instead, `stele trim` the source past the offset in the detail. "+
+			"In a compacted source, write a new value for its key, and run `stele compact`.")
 	MirrorDiverged = MirrorRefused.variant("If the destination has records that the source lacks",
-		"The source's disk is an older copy, or a clone of it runs under the same name. Give each clone its own name. "+
-			"For an older copy, run `stele mirror forget -source {worker}` on the destination's topic. "+
-			"Either way the source is copied again from `Config.Start`, so set that to a time if records must not repeat.")
+		"The source's disk is an older copy, or a clone of it runs under the same name. The source must be copied anew, "+
+			"so first restart it with a time in `Config.Start` if records must not repeat. Then give a clone its own name, "+
+			"or run `stele mirror forget -source {worker} -topic TOPIC` on the destination.")
 	MirrorMissedDelete = MirrorRefused.variant("If the source has removed tombstones that were not copied",
 		"The destination may have keys that the source has deleted. Delete the destination's topic and create it again, "+
-			"and the mirror fills it. If other sources feed that topic, run `stele mirror forget -source {worker}` on it instead, "+
-			"which leaves those keys in place. Raise the source's `TombstoneAge` above the longest outage.")
+			"and the mirror fills it. If other sources feed that topic, run `stele mirror forget -source {worker} -topic TOPIC` instead, "+
+			"which leaves those keys in place. Raise the source's `TombstoneAge` and retention above the longest outage.")
 )

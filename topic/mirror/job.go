@@ -125,13 +125,13 @@ func (j *job) session(ctx context.Context, opened func()) error {
 }
 
 func openSide(ctx context.Context, node *stele.Node, name string, version uint64) (*side, error) {
-	ctx, cancel := netaddr.CancelStalled(ctx, callWait)
-	defer cancel()
-
-	parts, err := node.Internals().Await(ctx, "mirror", version)
+	parts, err := node.Internals().Await(ctx, "mirror", version) // it gives up by itself, and then says why
 	if err != nil {
 		return nil, err
 	}
+
+	ctx, cancel := netaddr.CancelStalled(ctx, callWait)
+	defer cancel()
 	if err := admit.Ordinary(ctx, parts.Meta, name); err != nil {
 		return nil, err
 	}

@@ -134,6 +134,39 @@ func TestAMissedTombstoneStopsTheStream(t *testing.T) {
 	})
 }
 
+func TestRetentionInACompactedSourceStopsOnlyAStreamThatHasKeys(t *testing.T) {
+	run(t, func(w *world) {
+		centre := w.centre(1, one)
+		device := w.device(stele.TopicConfig{Partitions: 1, Compact: true, Retention: stele.Retention{Age: time.Minute}})
+		device.Write(readings, 0, feature.Keyed("x")...)
+		time.Sleep(2 * time.Minute)
+		device.Write(readings, 0, feature.Keyed("a")...)
+		stop := device.pushTo(centre)
+		centre.expect("a")
+		_ = stop()
+
+		device.Write(readings, 0, tombstone("a"))
+		time.Sleep(2 * time.Minute)
+		device.Write(readings, 0, feature.Keyed("b")...)
+		device.pushTo(centre)
+		device.expectRefusal("tombstone")
+		require.Equal(w, "a", centre.Text(readings))
+	})
+}
+
+func TestARefusedRecordOfACompactedSourceCanBeReplaced(t *testing.T) {
+	run(t, func(w *world) {
+		centre := w.centre(1, stele.TopicConfig{Partitions: 1, MaxRecordBytes: 4096})
+		device := w.device(compacted)
+		device.Write(readings, 0, feature.Keyed("a")[0], stele.Record{Key: []byte("b"), Value: noise(5000)})
+		device.pushTo(centre)
+		device.expectRefusal("stele compact")
+
+		device.writeAndCompact(feature.Keyed("b")...)
+		centre.expect("a b")
+	})
+}
+
 func TestTheFirstCopyOfACompactedTopicOutlastsRestarts(t *testing.T) {
 	run(t, func(w *world) {
 		const keys = 200

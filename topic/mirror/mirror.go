@@ -42,7 +42,8 @@ type Config struct {
 	// of the source's cluster. Give each device its own name, and keep it: under another name, everything is copied again.
 	Name string
 	// Start is where a stream begins that the destination does not know. The default is the first record. A source
-	// topic that was recreated or restored has new streams. FromEnd stands for the time of the call, also while offline.
+	// topic that was recreated or restored has new streams. Prefer a fixed FromTime to FromEnd, which stands for
+	// the time of each call: a restart before the first contact then leaves out the records that were written until then.
 	Start stele.Start
 }
 

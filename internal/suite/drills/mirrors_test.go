@@ -5,6 +5,7 @@ package drills
 import (
 	"context"
 	"encoding/json"
+	"strings"
 	"testing"
 	"time"
 
@@ -102,7 +103,7 @@ var mirrorDrills = []drill{{
 
 		return m.device.Current(), func() {
 			centre := m.centre.Current()
-			forget := printed(t, m.device.Current(), "mirror_refused", "mirror forget")[0] + " -topic t"
+			forget := strings.Replace(printed(t, m.device.Current(), "mirror_refused", "mirror forget")[0], "TOPIC", "t", 1)
 			require.Contains(t, runCommand(t, centre, forget).stderr, "several ids")
 
 			var streams []struct {
