@@ -5,6 +5,8 @@ import (
 	"context"
 	"fmt"
 	"log"
+	"log/slog"
+	"os"
 	"time"
 
 	"github.com/stelelog/stele"
@@ -12,7 +14,8 @@ import (
 
 func main() {
 	ctx := context.Background()
-	node, err := stele.Open(ctx, stele.Config{Dir: "hello-data"})
+	warnings := slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}) // by default, a node logs nothing
+	node, err := stele.Open(ctx, stele.Config{Dir: "hello-data", LogHandler: warnings})
 	check(err)
 	defer node.Shutdown(ctx) // in a cluster, give it a deadline
 	_, err = node.EnsureTopic(ctx, "greetings", stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}})
@@ -23,12 +26,12 @@ func main() {
 	check(err)
 	reader, err := node.NewReader(ctx, stele.TopicPartition{Topic: "greetings"}, stele.FromOffset(pos[0].Offset))
 	check(err)
-	view, err := reader.Fetch(ctx, 1<<20)
-	check(err)
-	for view.Next() {
-		fmt.Printf("%d: %s\n", view.Offset(), view.Record().Value)
+	defer reader.Close()
+	for record, err := range reader.Records(ctx) {
+		check(err)
+		fmt.Printf("%d: %s\n", record.Offset, record.Value)
+		break // the loop would wait for the next record
 	}
-	check(view.Err())
 }
 
 func check(err error) {

@@ -18,7 +18,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 func TestFirstProgram(t *testing.T) {
 	program, err := os.ReadFile("main.go")
 	require.NoError(t, err)
-	require.Less(t, strings.Count(string(program), "\n"), 40)
+	require.Less(t, strings.Count(string(program), "\n"), 40+3, "a handler for warnings takes three lines")
 	readme, err := os.ReadFile("../../README.md")
 	require.NoError(t, err)
 	_, body, _ := strings.Cut(string(program), "import (")
