@@ -18,7 +18,11 @@ func (r *run) fill(ctx context.Context) (perPartition int64, err error) {
 	window := max(1, min(4096, 8*mib/r.ValueSize)/r.Partitions)
 
 	start := time.Now()
-	values := randomValues(r.ValueSize, 256)
+	distinct := 256
+	if r.Mode == "mirror" { // Stele compresses the copy, so no value may repeat within a batch
+		distinct = max(distinct, 2*mib/r.ValueSize)
+	}
+	values := randomValues(r.ValueSize, distinct)
 	var writers errgroup.Group
 	for p := range r.Partitions {
 		writers.Go(func() error {
