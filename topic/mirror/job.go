@@ -103,9 +103,11 @@ func (j *job) session(ctx context.Context, opened func()) error {
 	ctx, end := client.Internals().Bind(ctx)
 	defer end(new(error))
 
-	source, destination := j.node, client
+	source := j.node
+	destination := client
 	if j.direction == pull {
-		source, destination = client, j.node
+		source = client
+		destination = j.node
 	}
 	if source.Internals().Cluster == destination.Internals().Cluster {
 		return errSameCluster
