@@ -118,7 +118,7 @@ func TestAHungCallTimesOutOnALinkThatStaysFull(t *testing.T) {
 	onLink(t, thinLink, func(l *linked) {
 		var load sync.WaitGroup
 		defer load.Wait()
-		loading, stop := context.WithCancel(l.Context())
+		loading, stop := context.WithTimeout(l.Context(), time.Minute)
 		defer stop()
 		load.Go(func() {
 			for loading.Err() == nil {

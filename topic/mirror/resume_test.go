@@ -187,6 +187,7 @@ func TestADestinationOnAnOlderDiskGetsWhatItLacks(t *testing.T) {
 
 				if more != "" {
 					device.put(more)
+					require.Less(w, centre.drain(3), 10*time.Second, "a rejected request shows the loss at once")
 				}
 				centre.expect(device.Text(readings))
 			})
