@@ -130,15 +130,10 @@ func TestReadsLeaveAReplicaWhoseOwnLinkIsSlow(t *testing.T) {
 					c.network.SetPath(fmt.Sprint("node-", i), client, thin(512))
 				}
 
-				slowReads := 0
 				for range 10 {
-					began := time.Now()
-					c.OK(store.Get(c.Ctx, "large"))
-					if time.Since(began) > time.Second {
-						slowReads++
-					}
+					c.OK(store.Get(c.Within(2*time.Second), "large")) // a slow replica needs 3.2 s
+					time.Sleep(time.Second)
 				}
-				require.LessOrEqual(c, slowReads, len(slow))
 			})
 		})
 	}

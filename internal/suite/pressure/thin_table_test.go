@@ -158,6 +158,11 @@ func TestEveryLargeCallCrossesAThinLinkOnce(t *testing.T) {
 				ctx, cancel := context.WithCancel(c.Context())
 				defer cancel()
 				defer time.AfterFunc(2*time.Minute, cancel).Stop()
+
+				// The first large read of a store asks every replica, and so learns that the slow link is its own.
+				if name == "list" || name == "watch" {
+					c.crossesOnce(thin(256), 3*size, func() { require.NoError(c, call(ctx)) })
+				}
 				c.crossesOnce(thin(256), size, func() { require.NoError(c, call(ctx)) })
 			})
 		})

@@ -125,6 +125,9 @@ func TestALargeValueCrossesAThinLinkOnce(t *testing.T) {
 				if l.LoseEvery > 0 {
 					responses *= 2
 				}
+
+				// The first read asks every replica, and so learns that the slow link is its own.
+				c.crossesOnce(l, 3*large, get)
 				c.crossesOnce(l, responses, get)
 				c.crossesOnce(l, large, func() { c.OK(store.Put(c.Within(time.Minute), "large", value)) })
 				c.crossesOnce(l, responses, get)

@@ -57,7 +57,7 @@ type choice struct {
 	missed    atomic.Pointer[headStart] // that the local copy has used up; nil if it was prompt since
 	checking  atomic.Bool               // see checkLocal
 	contested atomic.Pointer[time.Time] // when contestDue last reported true
-	slow      atomic.Bool               // a response has taken seconds to arrive since then
+	slow      atomic.Bool               // all replicas have taken seconds for one response since then
 }
 
 // contestDue reports true once per contestInterval.
@@ -76,11 +76,13 @@ func (c *choice) contestDue() bool {
 	return c.contested.CompareAndSwap(last, new(now))
 }
 
-// noteArriving notes that a response is still crossing a slow link, at some time after its request.
-func (c *choice) noteArriving(after time.Duration) {
-	if after > firstAttempt {
+// isOwnLinkSlow is called while a response arrives slowly. askedAll is when its call asked the last replica, or nil.
+// The result stays true until the next contest.
+func (c *choice) isOwnLinkSlow(askedAll *time.Time) bool {
+	if askedAll != nil && time.Since(*askedAll) > firstAttempt {
 		c.slow.Store(true)
 	}
+	return c.slow.Load()
 }
 
 // prefer notes that winner has responded while other replicas were silent. previous was the winner
@@ -116,18 +118,6 @@ func (c *choice) passOver(previous storage.NodeID, nodes, silent []storage.NodeI
 		next = others[1%len(others)]
 	}
 	c.prefer(previous, next, silent, local)
-}
-
-// leaveSlowWinner makes later calls begin with the replica after previous, unless the winner has changed since.
-func (h *Handle) leaveSlowWinner(previous storage.NodeID) {
-	if storage.NodeID(h.choice.winner.Load()) != previous {
-		return
-	}
-
-	local := h.service.env.Node
-	nodes, _ := h.replicas() // none if the store was deleted
-	others := slices.DeleteFunc(nodes, func(node storage.NodeID) bool { return node == local })
-	h.choice.passOver(previous, others, others, local)
 }
 
 // replicas returns the nodes that run the store, in the order in which to ask them.

@@ -244,16 +244,14 @@ func (h *Handle) tryEach(ctx context.Context, nodes []storage.NodeID, s *search)
 
 	began := time.Now()
 
-	// Another replica's response would share the link with the one that is arriving, so the head start begins anew.
-	// The slow link may be that replica's own, so later calls begin with the next one.
-	previous := s.winner
+	// A slow response may be due to its replica's link, and another replica is then the cure. Only if all are slow is the
+	// link our own. A further response would then share it with the one that is arriving, so the head start begins anew.
 	timer := time.NewTimer(timeout)
 	defer timer.Stop()
+	var askedAll atomic.Pointer[time.Time]
 	attempts = netaddr.OnProgress(attempts, func(p netaddr.Progress) {
-		if p.Large && !p.Trickles() {
-			h.leaveSlowWinner(previous)
+		if p.Large && h.choice.isOwnLinkSlow(askedAll.Load()) {
 			timer.Reset(extra + arrivingLeads*firstLead)
-			h.choice.noteArriving(time.Since(began) - extra)
 		}
 	})
 
@@ -264,6 +262,9 @@ func (h *Handle) tryEach(ctx context.Context, nodes []storage.NodeID, s *search)
 		if asked < len(nodes) {
 			node := nodes[asked]
 			asked++
+			if asked == len(nodes) {
+				askedAll.Store(new(time.Now()))
+			}
 			silent = append(silent, node)
 			go func() {
 				response, err := h.attempt(attempts, node, q, s.size, s.wait > 0, timeout)
