@@ -32,5 +32,5 @@ var (
 	MirrorMissedDelete = MirrorRefused.variant("If the source has removed tombstones that were not copied",
 		"The destination may have keys that the source has deleted. Delete the destination's topic and create it again, "+
 			"and the mirror fills it. If other sources feed that topic, run `stele mirror forget -source {worker} -topic TOPIC` instead, "+
-			"which leaves those keys in place. Raise the source's `TombstoneAge` and retention above the longest outage.")
+			"which leaves those keys in place. Raise the source's `TombstoneAge` above the longest outage.")
 )

@@ -134,7 +134,8 @@ func TestAMissedTombstoneStopsTheStream(t *testing.T) {
 	})
 }
 
-func TestRetentionInACompactedSourceStopsOnlyAStreamThatHasKeys(t *testing.T) {
+// To stop here would end most first copies of a topic that is older than its retention.
+func TestWhatRetentionRemovesFromACompactedSourceCountsAsLost(t *testing.T) {
 	run(t, func(w *world) {
 		centre := w.centre(1, one)
 		device := w.device(stele.TopicConfig{Partitions: 1, Compact: true, Retention: stele.Retention{Age: time.Minute}})
@@ -149,8 +150,8 @@ func TestRetentionInACompactedSourceStopsOnlyAStreamThatHasKeys(t *testing.T) {
 		time.Sleep(2 * time.Minute)
 		device.Write(readings, 0, feature.Keyed("b")...)
 		device.pushTo(centre)
-		device.expectRefusal("tombstone")
-		require.Equal(w, "a", centre.Text(readings))
+		centre.expect("a b")
+		require.Equal(w, "1", header(centre.Read(readings)[1], headerLost))
 	})
 }
 

@@ -94,7 +94,9 @@ func (p *packer) read(ctx context.Context, node storage.NodeID) (more bool, _ er
 	s := p.s
 	got, err := s.log.Read(ctx, node, p.at, min(s.pace.bytes-p.size, maxRead))
 	if gone, ok := errors.AsType[*record.OutOfRangeError](err); ok && gone.Start > p.at.Offset {
-		return false, p.skipTo(gone.Start)
+		p.skipped += uint64(gone.Start - p.at.Offset)
+		p.at.Offset = gone.Start
+		return false, nil
 	}
 	if err != nil {
 		return false, fmt.Errorf("read the source at offset %d: %w", p.at.Offset, err)
@@ -114,21 +116,6 @@ func (p *packer) read(ctx context.Context, node storage.NodeID) (more bool, _ er
 		return false, nil
 	}
 	return from < p.at.Offset && p.at.Offset < got.End && p.size < s.pace.bytes, nil
-}
-
-// skipTo passes the offsets that the source has removed, unless they may have held a tombstone for a key that was copied.
-func (p *packer) skipTo(start storage.Offset) error {
-	source, err := p.s.from.current()
-	if err != nil {
-		return err
-	}
-	if source.Config.Compact && p.at.MayHaveKeys() {
-		return fmt.Errorf("the source has removed the offsets %d to %d: %w", p.at.Offset, start-1, record.ErrMissedDelete)
-	}
-
-	p.skipped += uint64(start - p.at.Offset)
-	p.at.Offset = start
-	return nil
 }
 
 // addAll adds the records of a read, unless the packet is full before.
