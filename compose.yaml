@@ -1,8 +1,8 @@
 # Runs three nodes of examples/orders, each in its own container with its own volume:
 #
 #   docker compose up -d
-#   curl --retry 20 --retry-all-errors -d '{"ID":"17","Item":"tea"}' 127.0.0.1:8081/orders
-#   curl --retry 20 --retry-all-errors --fail 127.0.0.1:8083/orders/17
+#   curl --retry 60 --retry-delay 1 --retry-all-errors -d '{"ID":"17","Item":"tea"}' 127.0.0.1:8081/orders
+#   curl --retry 60 --retry-delay 1 --retry-all-errors --fail 127.0.0.1:8083/orders/17
 #   docker compose exec a stele health -api-token-file /secrets/token
 #
 # The console is at http://127.0.0.1:8101. Log in with any user name, and with the password that
@@ -25,6 +25,8 @@
 #
 # Then run `docker compose rm -sf NAME`, and delete the service from this file. Docker cannot tell a
 # removed node from a failed one, so until then it keeps restarting the node, which exits again.
+# STELE_PEERS only creates the cluster. Before you start afresh without the data, make it list the
+# nodes that you then have.
 
 x-settings: &settings
   STELE_PEERS: a=a:7100,b=b:7100,c=c:7100
