@@ -34,28 +34,38 @@ func (w *network) subnet(host int) string {
 }
 
 func (w *network) build(n int) error {
-	bridge := w.tag + "br"
-	if err := ip("link", "add", bridge, "type", "bridge"); err != nil {
+	// The bridge has a namespace of its own, because a machine that runs Docker forwards nothing in the default one.
+	hub := w.tag + "hub"
+	if err := w.addNamespace(hub); err != nil {
 		return err
 	}
-	w.made = append(w.made, []string{"link", "del", bridge})
 	if err := all(
-		[]string{"addr", "add", w.subnet(254) + "/24", "dev", bridge},
-		[]string{"link", "set", bridge, "up"},
+		[]string{"-n", hub, "link", "add", "br0", "type", "bridge"},
+		[]string{"-n", hub, "link", "set", "br0", "up"},
+		[]string{"link", "add", hub, "type", "veth", "peer", "name", "clients", "netns", hub},
+	); err != nil {
+		return err
+	}
+
+	// A namespace's links disappear only some time after it, and the next network of this process has the same names.
+	w.made = append(w.made, []string{"link", "del", hub})
+	if err := all(
+		[]string{"-n", hub, "link", "set", "clients", "master", "br0", "up"},
+		[]string{"addr", "add", w.subnet(254) + "/24", "dev", hub},
+		[]string{"link", "set", hub, "up"},
 	); err != nil {
 		return err
 	}
 
 	for i := range n {
 		ns := w.namespace(i)
-		outer := fmt.Sprintf("%sv%d", w.tag, i)
-		if err := ip("netns", "add", ns); err != nil {
+		port := fmt.Sprint("node", i)
+		if err := w.addNamespace(ns); err != nil {
 			return err
 		}
-		w.made = append(w.made, []string{"netns", "del", ns})
 		if err := all(
-			[]string{"link", "add", outer, "type", "veth", "peer", "name", "eth0", "netns", ns},
-			[]string{"link", "set", outer, "master", bridge, "up"},
+			[]string{"-n", hub, "link", "add", port, "type", "veth", "peer", "name", "eth0", "netns", ns},
+			[]string{"-n", hub, "link", "set", port, "master", "br0", "up"},
 			[]string{"-n", ns, "addr", "add", w.subnet(i+1) + "/24", "dev", "eth0"},
 			[]string{"-n", ns, "link", "set", "lo", "up"},
 			[]string{"-n", ns, "link", "set", "eth0", "up"},
@@ -63,6 +73,14 @@ func (w *network) build(n int) error {
 			return err
 		}
 	}
+	return nil
+}
+
+func (w *network) addNamespace(name string) error {
+	if err := ip("netns", "add", name); err != nil {
+		return err
+	}
+	w.made = append(w.made, []string{"netns", "del", name})
 	return nil
 }
 
