@@ -84,6 +84,7 @@ func (w *world) cluster(name string, nodes int, configure ...func(*stele.Config)
 	s.Cluster = topictest.StartOn(w.T, nodes, newTransport, func(cfg *stele.Config) {
 		cfg.Cluster = name
 		cfg.Tick = 0
+		cfg.SegmentBytes = 0 // a read ends with its segment, so the small ones of topictest would slow down Pull
 		for _, f := range configure {
 			f(cfg)
 		}
@@ -215,9 +216,11 @@ func (s *site) expectRefusal(texts ...string) {
 }
 
 // metric returns the value of a device's only series with a name, or -1.
-func (s *site) metric(name string) float64 {
-	families, err := s.metrics.Gather()
-	require.NoError(s, err)
+func (s *site) metric(name string) float64 { return valueOf(s, s.metrics, name) }
+
+func valueOf(t require.TestingT, metrics *prometheus.Registry, name string) float64 {
+	families, err := metrics.Gather()
+	require.NoError(t, err)
 	for _, f := range families {
 		if f.GetName() == name {
 			return f.Metric[0].GetGauge().GetValue() + f.Metric[0].GetCounter().GetValue()

@@ -6,9 +6,11 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"runtime"
+	"sync"
 	"testing"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
@@ -107,13 +109,7 @@ func TestABacklogFillsTheLink(t *testing.T) {
 				useful := min(moved, float64(total*len(c.record(0, rand.New(rand.NewPCG(1, 1))).Value)))
 				share := 8 * useful / took.Seconds() / float64(link.BitsPerSecond)
 				w.Logf("%v, %.0f%% of the link, %.1f B for each record", took, 100*share, moved/float64(total))
-
-				// A read is limited to a second of the link, and the next one begins a round trip later.
-				least := 0.8
-				if c.direction == pull {
-					least = 0.75
-				}
-				require.GreaterOrEqual(w, share, least)
+				require.GreaterOrEqual(w, share, 0.8)
 
 				if c.name == "readings" {
 					require.Len(w, reading(0, rand.New(rand.NewPCG(1, 1))).Value, 91)
@@ -172,37 +168,66 @@ func TestSeveralSendersUploadABacklogOnce(t *testing.T) {
 	})
 }
 
+// memoryInUse returns the bytes of the process's live heap and stacks.
+func memoryInUse() int64 {
+	runtime.GC()
+	runtime.GC() // the first leaves what pools hold
+
+	var m runtime.MemStats
+	runtime.ReadMemStats(&m)
+	return int64(m.HeapAlloc + m.StackInuse)
+}
+
+// All members share one heap, so only the centre of one member shows the most that any of them needs.
 func TestACentreServesAThousandSources(t *testing.T) {
 	longtest.Skip(t)
-	run(t, func(w *world) {
-		const sources, each = 1000, 200
-		centre := w.centre(3, stele.TopicConfig{Partitions: 8})
-		device := w.device(one)
-		device.fill(1, each, reading)
+	for _, members := range []int{1, 3} {
+		t.Run(fmt.Sprint("members=", members), func(t *testing.T) {
+			run(t, func(w *world) { serveAThousandSources(w, members) })
+		})
+	}
+}
 
-		// The figure includes the sources' clients and the simulated disks, since all share this process.
-		inUse := func() uint64 {
-			var m runtime.MemStats
-			runtime.GC()
-			runtime.GC() // the first leaves what pools hold
-			runtime.ReadMemStats(&m)
-			return m.HeapAlloc + m.StackInuse
-		}
-		before := inUse()
+func serveAThousandSources(w *world, members int) {
+	const sources, each = 1000, 200
+	device := w.device(one)
+	device.fill(1, each, reading)
+	before := memoryInUse()
 
-		for i := range sources {
-			name := fmt.Sprint("shop-", i)
-			w.network.SetLink(name, pipenet.Link{Delay: 100 * time.Millisecond})
-			remote := centre.dial(func(c *stele.ClientConfig) { c.Dialer = w.network.DialFrom(name) })
-			device.start(remote.Push, Config{Name: name})
-		}
-		first := centre.drain(sources * each)
-		device.put("a")
-		next := centre.drain(sources * (each + 1))
-
-		used := inUse() - before
-		w.Logf("the backlogs took %v, the next record of each %v, and all together use %d MiB", first, next, used>>20)
-		require.Less(w, used, uint64(3*512<<20), "the default memory of three members")
-		require.Less(w, next, 2*time.Second)
+	var metrics []*prometheus.Registry
+	centre := w.centre(members, stele.TopicConfig{Partitions: 8}, func(cfg *stele.Config) {
+		registry := prometheus.NewRegistry()
+		metrics = append(metrics, registry)
+		cfg.Metrics = registry
 	})
+
+	remotes := map[string]*Remote{}
+	for i := range sources {
+		name := fmt.Sprint("shop-", i)
+		w.network.SetLink(name, pipenet.Link{Delay: 100 * time.Millisecond})
+		remotes[name] = centre.dial(func(c *stele.ClientConfig) { c.Dialer = w.network.DialFrom(name) })
+		device.start(remotes[name].Push, Config{Name: name})
+	}
+
+	first := centre.drain(sources * each)
+	device.put("a")
+	next := centre.drain(sources * (each + 1))
+	w.Logf("the backlogs took %v, and the next record of each %v", first, next)
+	require.Less(w, next, 2*time.Second)
+
+	// The sources share that heap too, so they end before it is measured. Cut links keep the centre from noticing.
+	var closing sync.WaitGroup
+	for name, remote := range remotes {
+		w.network.SetLink(name, offline)
+		closing.Go(remote.Close)
+	}
+	closing.Wait()
+
+	used := memoryInUse() - before
+	for _, registry := range metrics {
+		require.EqualValues(w, sources, valueOf(w, registry, "stele_clients"))
+	}
+
+	w.Logf("the centre uses %d MiB, with its simulated disks and links", used>>20)
+	require.Less(w, used, int64(members)*512<<20, "the default memory budget")
 }
