@@ -2,8 +2,8 @@
 // released versions still open.
 //
 // Each zip file in testdata is named by a release's commit. It holds the three directories
-// of a small cluster, since 0.2.0 backups of it, since 0.4.0 its archive, and since 0.7.0 a
-// cluster with disposable members. To add a release,
+// of a small cluster, since 0.2.0 backups of it, since 0.4.0 its archive, since 0.7.0 a
+// cluster with disposable members, and since 0.12.0 the source of a mirror. To add a release,
 // copy this package into a checkout of it and run:
 //
 //	go run ./internal/suite/release/mkfixture -dir closed

@@ -78,6 +78,7 @@ func restoreVersion6Backup(t *testing.T, fixture string) {
 		checkRestored(ctx, t, node)
 		checkVersion7(ctx, t, node, dir)
 		checkVersion8(ctx, t, node, dir)
+		checkVersion10(ctx, t, node, dir)
 		checkStage(ctx, t, node, lastStage)
 		resumeMail(ctx, t, node)
 	})
@@ -106,6 +107,7 @@ func restoreArchive(t *testing.T, fixture string) {
 				checkRestored(ctx, t, node)
 				checkVersion7(ctx, t, node, dir)
 				checkVersion8(ctx, t, node, dir)
+				checkVersion10(ctx, t, node, dir)
 				checkStage(ctx, t, node, want)
 				if want.queue.Paused {
 					resumeMail(ctx, t, node)
