@@ -113,7 +113,13 @@ func TestAChangeTakesEffectOnceAndItsResultIsTrue(t *testing.T) {
 			if longtest.Quick() && (c.traits&sample == 0 || version < since.RequestIDs) {
 				continue
 			}
-			t.Run(fmt.Sprintf("%s/v%d", c.name, version), func(t *testing.T) { tryFaults(t, c, version) })
+
+			// The list of mutants names these cases, so a new cluster version must not rename them.
+			name := fmt.Sprint("v", version)
+			if version == metastore.NewestVersion {
+				name = "newest"
+			}
+			t.Run(c.name+"/"+name, func(t *testing.T) { tryFaults(t, c, version) })
 		}
 	}
 }
