@@ -232,7 +232,8 @@ type NewerStateError struct {
 }
 
 func (e *NewerStateError) Error() string {
-	return fmt.Sprintf("metastore: the state's %s is %d, this build supports up to %d: start a newer build", e.What, e.Found, e.Know)
+	return fmt.Sprintf("metastore: the state's %s is %d, this build supports up to %d: start a newer build, or raise MaxVersion if it is set",
+		e.What, e.Found, e.Know)
 }
 
 // Unwrap returns raftlog.ErrRefused.

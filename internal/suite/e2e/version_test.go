@@ -171,7 +171,7 @@ func TestAnOlderNodeStaysOut(t *testing.T) {
 		c.Eventually(func() bool { return version(c, 0) == metastore.NewestVersion }, "the version is raised")
 		joiner := c.Add()
 		c.Start(joiner)
-		require.ErrorContains(t, notReady(c, joiner), "start a newer build")
+		require.ErrorContains(t, notReady(c, joiner), "start a newer build, or raise MaxVersion")
 		c.Sleep(2 * time.Minute)
 		said := func(i int, level zapcore.Level, what string) (n int) {
 			for _, e := range k.logs[c.Member(i).Name].All() {
@@ -192,6 +192,7 @@ func TestAnOlderNodeStaysOut(t *testing.T) {
 		err := c.Open(2)
 		var newer *stele.NewerStateError
 		require.ErrorAs(t, err, &newer)
+		require.ErrorContains(t, err, "raise MaxVersion")
 		require.Equal(t, stele.OutcomeRefused, stele.OutcomeOf(err))
 		k.versions = nil
 		for _, i := range []int{2, joiner} {
