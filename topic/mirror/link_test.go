@@ -228,6 +228,6 @@ func serveAThousandSources(w *world, members int) {
 		require.EqualValues(w, sources, valueOf(w, registry, "stele_clients"))
 	}
 
-	w.Logf("the centre uses %d MiB, with its simulated disks and links", used>>20)
+	w.Logf("the centre uses %d MiB, with its simulated disks and links, and what the closed sources retain", used>>20)
 	require.Less(w, used, int64(members)*512<<20, "the default memory budget")
 }

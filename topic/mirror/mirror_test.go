@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -39,6 +40,21 @@ func TestARecordArrivesWholeAndNamesItsSource(t *testing.T) {
 			require.Equal(w, want.Timestamp.UnixMilli(), got.Timestamp.UnixMilli())
 			require.Equal(w, append(want.Headers, stele.Header{Key: "stele-mirror-source", Value: []byte("shop")}), got.Headers)
 		}
+	})
+}
+
+func TestPullCrossesTheEndsOfSegments(t *testing.T) {
+	run(t, func(w *world) {
+		centre := w.centre(1, one, func(cfg *stele.Config) { cfg.SegmentBytes = 4 << 10 })
+		var words []string
+		for i := range 20 {
+			words = append(words, fmt.Sprintf("%01000d", i))
+			centre.put(words[i])
+		}
+
+		device := w.device(one)
+		device.start(centre.dial().Pull, Config{})
+		device.expect(strings.Join(words, " "))
 	})
 }
 
