@@ -17,8 +17,8 @@ import (
 const (
 	upgradeName = "upgrade"
 	// oldCommit is the last release, and oldVersion its newest cluster version.
-	oldCommit  = "99c75702"
-	oldVersion = 9
+	oldCommit  = "7e73f899"
+	oldVersion = 10
 )
 
 // buildOld builds the program of an earlier release from the history of the

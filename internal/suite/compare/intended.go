@@ -14,12 +14,7 @@ type change struct {
 }
 
 // intended lists the changes that do not fail the comparison. Keep it short, and empty it at each release.
-var intended = []change{{
-	releases: []string{"99c75702"},
-	scenario: `^seed (230|438): `,
-	figures:  `[a-z-]+/after/p95-ms`,
-	reason:   "the aged store has shrunk to under half, so it replaces its two snapshots, here on disks of 69 and 30 KB/s",
-}}
+var intended = []change{}
 
 // splitIntended separates the regressions from the figures that a listed change explains.
 func splitIntended(changes []change, release, scenario string, names []string) (regressions, excused []string) {

@@ -28,7 +28,7 @@ import (
 func TestMain(m *testing.M) { testmain.Virtual(m) }
 
 // lastRelease is the one whose directories the quick suite opens.
-const lastRelease = "99c75702"
+const lastRelease = "7e73f899"
 
 func TestReleasedDirectoriesOpen(t *testing.T) {
 	fixtures, err := filepath.Glob("testdata/*.zip")
