@@ -235,12 +235,16 @@ func TestRequestsAtAThousandActivePartitions(t *testing.T) {
 		p, err := s.Current().NewProducer(stele.ProducerConfig{})
 		require.NoError(s, err)
 		s.sync()
+
+		// Write halfway between the cuts. At the same instant, one cut could take two writes, and the next none.
+		time.Sleep(5 * time.Second)
+
 		requests, creates := s.store.Requests(""), s.store.Requests("create")
 		for end := time.Now().Add(span); time.Now().Before(end); time.Sleep(10 * time.Second) {
 			require.NoError(s, produceToAll(s.Ctx, p, partitions, randomRecords(1)))
 		}
 		requests, creates = s.store.Requests("")-requests, s.store.Requests("create")-creates
-		require.GreaterOrEqual(s, creates, int(span/(10*time.Second))-1)
+		require.GreaterOrEqual(s, creates, int(span/(10*time.Second)))
 		// In time each object is read back and deleted, and a listing of up to 15 days of points takes a request per 1,000.
 		hourly := (requests+2*creates)*int(time.Hour/span) + rereadBackups + 15*8640/1000 + 10
 		s.Logf("%d requests in %v; %d an hour with reading back, deletions and listing", requests, span, hourly)
