@@ -52,7 +52,7 @@ type ClientConfig struct {
 	// Its messages need the same size limit as the members'; see [Config.Transport].
 	Transport transport.Transport
 
-	// Logger or LogHandler receives the client's log. By default, nothing is logged.
+	// Logger or LogHandler receives the client's log. By default, warnings and errors go to [slog.Default].
 	Logger     *zap.Logger
 	LogHandler slog.Handler
 	// Events holds optional callbacks. A client calls ReadinessChanged, NodeFailed,
@@ -201,7 +201,6 @@ func Connect(ctx context.Context, config ClientConfig) (*Node, error) {
 	given := Config{
 		Transport:     config.Transport,
 		Dialer:        config.Dialer,
-		ClientTLS:     config.ClientTLS,
 		MemoryBytes:   config.MemoryBytes,
 		MemoryPercent: config.MemoryPercent,
 	}

@@ -161,6 +161,13 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 		return nil, startup.WithOutcome(cfg.withNameAdvice(err))
 	}
 
+	// A node that has founded or joined its cluster cannot found a second one.
+	if single && isUnbound(store.Identity()) {
+		if err := given.checkMeantAlone(); err != nil {
+			return nil, errors.Join(err, store.Close())
+		}
+	}
+
 	n := &Node{
 		cfg:    new(cfg),
 		guard:  guard,

@@ -5,35 +5,34 @@ import (
 	"crypto/rand"
 	"time"
 
-	"go.uber.org/zap"
-
+	"github.com/stelelog/stele/internal/zapslog"
 	"github.com/stelelog/stele/metastore"
 )
 
 // This file holds what the drivers do about dependencies that their configuration leaves out.
 
 func (c *GenesisConfig) defaultDependencies() {
-	c.Logger = cmp.Or(c.Logger, zap.NewNop())
+	c.Logger = cmp.Or(c.Logger, zapslog.Default())
 	c.Random = orSystemRandom(c.Random)
 }
 
 func (c *JoinerConfig) defaultDependencies() {
-	c.Logger = cmp.Or(c.Logger, zap.NewNop())
+	c.Logger = cmp.Or(c.Logger, zapslog.Default())
 	c.Newest = cmp.Or(c.Newest, metastore.NewestCommand)
 }
 
 func (c *HeartbeaterConfig) defaultDependencies() {
-	c.Logger = cmp.Or(c.Logger, zap.NewNop())
+	c.Logger = cmp.Or(c.Logger, zapslog.Default())
 	c.Says.Newest = cmp.Or(c.Says.Newest, metastore.NewestCommand)
 }
 
 func (c *PromoterConfig) defaultDependencies() {
-	c.Logger = cmp.Or(c.Logger, zap.NewNop())
+	c.Logger = cmp.Or(c.Logger, zapslog.Default())
 	c.Says.Newest = cmp.Or(c.Says.Newest, metastore.NewestCommand)
 }
 
 func (c *StewardConfig) defaultDependencies() {
-	c.Logger = cmp.Or(c.Logger, zap.NewNop())
+	c.Logger = cmp.Or(c.Logger, zapslog.Default())
 	c.Random = orSystemRandom(c.Random)
 	c.Newest = cmp.Or(c.Newest, metastore.NewestCommand)
 	c.Tick = cmp.Or(c.Tick, 50*time.Millisecond) // as for raftlog.Config.Tick

@@ -260,7 +260,8 @@
 //
 // # Defaults
 //
-// In every configuration, a nil Logger discards the log, a nil Random is crypto/rand, and a zero
+// In every configuration, a nil Logger sends warnings and errors to slog.Default, a nil Random is crypto/rand,
+// and a zero
 // Newest is metastore.NewestCommand. Clock is not used; leave it nil. If a required
 // function or interface is nil, NewSteward, Enter or the driver's Run returns a *ConfigError.
 package membership

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/leftover"
+	"github.com/stelelog/stele/internal/zapslog"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -47,7 +48,7 @@ type Config struct {
 	Clock clock.Clock
 	// Rand generates incarnations and nonces, and must not fail. The default is crypto/rand.
 	Rand io.Reader
-	// Logger receives the store's log. The default discards it.
+	// Logger receives the store's log. By default, warnings and errors go to slog.Default.
 	Logger *zap.Logger
 	// Leftovers is reserved for this module, which retries failed removals of files there. It may be nil.
 	Leftovers *leftover.Set
@@ -98,7 +99,7 @@ func (c Config) withDefaults() Config {
 		c.Rand = rand.Reader
 	}
 	if c.Logger == nil {
-		c.Logger = zap.NewNop()
+		c.Logger = zapslog.Default()
 	}
 
 	c.Newest = cmp.Or(c.Newest, NewestCommand)

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -30,6 +31,8 @@ type dataDir struct {
 	dir   string
 	lock  io.Closer
 	fresh bool
+	// notPrivate is the reason for which other local users may still read the directory, or nil.
+	notPrivate error
 
 	mu struct {
 		sync.Mutex
@@ -56,6 +59,7 @@ func openDataDir(fsys FS, dir, name, cluster string, random func() uint64, unbou
 	if err := checkForeign(fsys, dir); err != nil {
 		return nil, err
 	}
+	existed, _ := exists(fsys, dir) // makeDirs reports the error
 	if err := makeDirs(fsys, dir); err != nil {
 		return nil, fmt.Errorf("storage: create %s: %w", dir, err)
 	}
@@ -66,6 +70,11 @@ func openDataDir(fsys FS, dir, name, cluster string, random func() uint64, unbou
 	}
 	if err := h.identify(name, cluster, random, unbound); err != nil {
 		return nil, errors.Join(err, h.close())
+	}
+
+	// FS has no modes. The lock shows whether it is the operating system's, also if the host has wrapped it.
+	if _, onDisk := h.lock.(*os.File); onDisk {
+		h.notPrivate = makePrivate(dir, !existed)
 	}
 	return h, nil
 }
@@ -217,7 +226,7 @@ func makeDirs(fsys FS, dir string) error {
 		at = parent
 	}
 
-	if err := fsys.MkdirAll(dir, 0o755); err != nil {
+	if err := fsys.MkdirAll(dir, dirMode); err != nil {
 		return err
 	}
 	for i := len(made) - 1; i >= 0; i-- {

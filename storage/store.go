@@ -10,6 +10,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/filewatch"
+	"github.com/stelelog/stele/internal/zapslog"
 )
 
 // ErrClosed is the error of a call on a closed Store or Log.
@@ -60,7 +61,7 @@ type Config struct {
 	// runs on the writing goroutine and must not block. Space then reports Low. With
 	// GrowBallast it is also called when Space has ballast to add.
 	OnFull func()
-	// Logger receives messages for operators. If nil, nothing is logged.
+	// Logger receives messages for operators. If nil, warnings and errors go to slog.Default.
 	Logger *zap.Logger
 	// Rand generates nonces and salts, which must not repeat, even across restarts. The default
 	// is crypto/rand.
@@ -88,7 +89,7 @@ func (c Config) withDefaults() Config {
 		c.MaxOpenFiles = defaultOpenFiles(fileLimit())
 	}
 	if c.Logger == nil {
-		c.Logger = zap.NewNop()
+		c.Logger = zapslog.Default()
 	}
 	if c.Rand == nil {
 		c.Rand = systemRand
@@ -198,6 +199,9 @@ func Open(cfg Config) (*Store, error) {
 		return nil, err
 	}
 	check.watchLock(h.lock)
+	if h.notPrivate != nil {
+		cfg.Logger.Warn("other local users may read the data directory; make this user its owner", zap.Error(h.notPrivate))
+	}
 
 	id := h.current()
 	if err := id.Unfinished(cfg.Dir); err != nil && !cfg.Recover {

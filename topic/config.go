@@ -14,6 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/msglimit"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/internal/zapslog"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -77,7 +78,7 @@ type Config struct {
 	TrustClock bool
 	// NoShedding sends every write at once, even under overload; see stele.Config.
 	NoShedding bool
-	// Logger receives log messages. If nil, they are discarded.
+	// Logger receives log messages. If nil, warnings and errors go to slog.Default.
 	Logger *zap.Logger
 
 	// CallTimeout bounds a request to another node, and how long records wait for a partition
@@ -141,7 +142,7 @@ func (c Config) withDefaults() Config {
 		c.Clock = clock.System()
 	}
 	if c.Logger == nil {
-		c.Logger = zap.NewNop()
+		c.Logger = zapslog.Default()
 	}
 
 	c.CallTimeout = cmp.Or(c.CallTimeout, 10*time.Second)

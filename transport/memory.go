@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"go.uber.org/zap"
+	"github.com/stelelog/stele/internal/zapslog"
 )
 
 // DefaultMaxFrame is the default size limit of a frame, request or response, in bytes.
@@ -71,7 +71,7 @@ func (m *Memory) Start(id Identity, h Handler) error {
 		return errStarted
 	}
 
-	m.mu.h = guarded{h: h, log: zap.NewNop()}
+	m.mu.h = guarded{h: h, log: zapslog.Default()}
 	m.self.Store(newSelf(m.addr, id)) // before peers can reach this node
 	if err := m.net.register(m); err != nil {
 		m.self.Store(nil)

@@ -14,8 +14,10 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/exposure"
 	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/internal/textfile"
+	"github.com/stelelog/stele/internal/zapslog"
 )
 
 // DefaultDialTimeout is the default timeout for dialing, including handshakes.
@@ -60,12 +62,16 @@ type TCPConfig struct {
 	// for new connections and every 30 s for open ones, which end if their secret is gone. After an
 	// error, which is logged once a minute, the previous secrets stay in use.
 	LoadSecrets func() (Secrets, error)
+	// TrustNetwork lets a transport without TLS or a secret accept connections from other machines, all of
+	// which it then admits. By default, NewTCP refuses such a transport unless it listens on a loopback
+	// address, a Unix socket or a network of the host's own.
+	TrustNetwork bool
 	// PeerName, if not nil, returns the name of the node expected at an address, or "" if it is
 	// unknown. Any other node at that address is rejected. It is called when dialing and must
 	// not block.
 	PeerName func(addr string) string
 
-	// Logger receives the transport's logs. The default discards them.
+	// Logger receives the transport's logs. By default, warnings and errors go to slog.Default.
 	Logger *zap.Logger
 	// Clock is for this module's tests. Leave it nil for the system clock.
 	Clock clock.Clock
@@ -120,7 +126,7 @@ type QueueBytes struct {
 type Backoff struct{ Min, Max time.Duration }
 
 func (c TCPConfig) withDefaults() TCPConfig {
-	setDefault(&c.Logger, zap.NewNop())
+	setDefault(&c.Logger, zapslog.Default())
 	if c.Clock == nil {
 		c.Clock = clock.System()
 	}
@@ -243,6 +249,11 @@ func (c TCPConfig) validateTrust(bad func(field string, value any, want string) 
 	}
 	if c.Secret != nil && c.LoadSecrets != nil {
 		return bad("Secret", "set", "nil when LoadSecrets is set")
+	}
+
+	authenticates := c.TLS != nil || c.Secret != nil || c.LoadSecrets != nil || exposure.VerifiesPeers(c.ServerTLS)
+	if addr, exposed := exposure.Of(c.Listener, c.Listen); exposed && !authenticates && !c.TrustNetwork {
+		return bad("Secret", "unset", "a secret, TLS that verifies peers, or TrustNetwork, because anyone who reaches "+addr+" would be admitted")
 	}
 
 	if c.TLS == nil {

@@ -140,3 +140,10 @@ func TestCluster(t *testing.T) {
 	verify(nodes[3-killed-stopped])
 	verify(client)
 }
+
+func TestANodeNeedsACredentialEvenIfItAdvertisesLoopback(t *testing.T) {
+	h := serve(t)
+	_, err := stele.Open(t.Context(), stele.Config{Dir: t.TempDir(), Listener: h.listen(t), Dialer: grpctransport.Dialer(plaintext)})
+	require.ErrorAs(t, err, new(*stele.ConfigError))
+	require.ErrorContains(t, err, "TrustNetwork")
+}

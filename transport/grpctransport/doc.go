@@ -6,8 +6,9 @@
 // transport.TCPConfig to get a transport.Transport. The server's credentials and
 // stream interceptors apply to these streams as to any other.
 //
-// Any client that may call [Method] can act as a node. Restrict it with an
-// interceptor, or set Secret or TLS in the stele.Config.
+// Any client of the server can call [Method], so stele.Open refuses the listener unless
+// Secret or TLS is set. If the server itself admits only nodes to that method, as with
+// an interceptor, set TrustNetwork instead.
 //
 // # Protocol
 //

@@ -5,6 +5,7 @@ import (
 	"log"
 	"log/slog"
 	"net"
+	"os"
 	"time"
 
 	"google.golang.org/grpc"
@@ -18,7 +19,7 @@ import (
 func Example() {
 	var creds credentials.TransportCredentials // the host's, for mutual TLS
 	cfg := stele.Config{
-		Dir: "data", Name: "a", LogHandler: slog.Default().Handler(),
+		Dir: "data", Name: "a", Secret: []byte(os.Getenv("STELE_SECRET")),
 		InitialMembers: []stele.Peer{{Name: "a", Addr: "a:9000"}, {Name: "b", Addr: "b:9000"}, {Name: "c", Addr: "c:9000"}},
 	}
 	port, err := net.Listen("tcp", ":9000")

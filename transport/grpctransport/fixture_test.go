@@ -54,7 +54,7 @@ func (h *host) listen(t *testing.T) net.Listener {
 }
 
 func (h *host) transport(t *testing.T) transport.Transport {
-	tr, err := transport.NewTCP(transport.TCPConfig{Listener: h.listen(t), Dialer: grpctransport.Dialer(plaintext)})
+	tr, err := transport.NewTCP(transport.TCPConfig{Listener: h.listen(t), Dialer: grpctransport.Dialer(plaintext), TrustNetwork: true})
 	require.NoError(t, err)
 	return tr
 }

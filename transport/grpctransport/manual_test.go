@@ -56,7 +56,7 @@ func TestManualStopsBesideAFrozenPeer(t *testing.T) {
 	members := []stele.Peer{{Name: "a", Addr: port.Addr().String()}, {Name: "b", Addr: h.addr}}
 	running, stop := context.WithCancel(ctx)
 	defer stop()
-	a := stele.Config{Dir: t.TempDir(), Name: "a", InitialMembers: members, JournalBytes: 16 << 20}
+	a := stele.Config{Dir: t.TempDir(), Name: "a", InitialMembers: members, JournalBytes: 16 << 20, TrustNetwork: true}
 	stopped := start(t, func() { assert.NoError(t, run(running, a, port, insecure.NewCredentials())) })
 
 	var armed atomic.Bool
@@ -67,7 +67,7 @@ func TestManualStopsBesideAFrozenPeer(t *testing.T) {
 		return &bulkFreezer{Conn: c, armed: &armed, onFreeze: onFreeze, thaw: thaw}, err
 	})
 	b, err := stele.Open(ctx, stele.Config{
-		Dir: t.TempDir(), Name: "b", InitialMembers: members, JournalBytes: 16 << 20, Listener: h.listen(t),
+		Dir: t.TempDir(), Name: "b", InitialMembers: members, JournalBytes: 16 << 20, Listener: h.listen(t), TrustNetwork: true,
 		Dialer: grpctransport.Dialer(plaintext, dial, grpc.WithInitialWindowSize(1<<16), grpc.WithInitialConnWindowSize(1<<16)),
 	})
 	require.NoError(t, err)

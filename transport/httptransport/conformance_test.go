@@ -53,9 +53,10 @@ func (p process) Close() error {
 func (s site) transport(t testing.TB, listen string) process {
 	h := s.start(t, listen)
 	tcp, err := transport.NewTCP(transport.TCPConfig{
-		Listener: h.link,
-		Dialer:   httptransport.Dialer(trusting()),
-		MaxFrame: maxFrame,
+		Listener:     h.link,
+		Dialer:       httptransport.Dialer(trusting()),
+		TrustNetwork: true,
+		MaxFrame:     maxFrame,
 	})
 	require.NoError(t, err)
 	return process{tcp, h}

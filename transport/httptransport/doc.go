@@ -9,8 +9,8 @@
 //
 // All members of a cluster must use it. A client needs only the Dialer and its credential.
 //
-// Anyone who can reach the server can connect, so stele.Open refuses the listener unless the node
-// has a secret or TLS. If you pass it to transport.NewTCP instead, you must see to that yourself.
+// Anyone who can reach the server can connect, so stele.Open and transport.NewTCP refuse the listener
+// unless they have a secret, TLS or TrustNetwork.
 //
 // # Stopping
 //

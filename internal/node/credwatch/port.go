@@ -6,12 +6,10 @@ import (
 	"net"
 	"net/netip"
 	"slices"
-	"strings"
 	"time"
 
-	"go.uber.org/zap"
-
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/exposure"
 	"github.com/stelelog/stele/internal/problem"
 )
 
@@ -23,16 +21,6 @@ type OpenPort struct {
 	Listen    string
 	Advertise string
 	Lookup    func(ctx context.Context, network, host string) ([]netip.Addr, error) // as net.Resolver.LookupNetIP
-}
-
-// Warn logs a warning, unless the node listens on loopback.
-func (p OpenPort) Warn(log *zap.Logger) {
-	if isLoopback(p.Listen) {
-		return
-	}
-	log.Warn("anyone who reaches this port can join the cluster, read its data and remove its nodes; "+
-		"set Config.TLS or Config.Secret (-cert-dir or -secret-file), which takes an outage once the cluster is in use",
-		zap.String("listen", p.Listen))
 }
 
 // Report lists a lasting problem if the advertised address is public. It returns once it knows, or when ctx ends.
@@ -53,15 +41,10 @@ func (p OpenPort) advertised(ctx context.Context) ([]netip.Addr, error) {
 	if ip, err := netip.ParseAddr(host); err == nil {
 		return []netip.Addr{ip}, nil // even if the node listens on loopback, behind a forwarded port
 	}
-	if host == "" || isLoopback(p.Listen) {
+	if host == "" || exposure.IsLoopback(p.Listen) {
 		return nil, nil // a cluster on one machine needs no DNS
 	}
 	return p.Lookup(ctx, "ip", host)
-}
-
-func isLoopback(addr string) bool {
-	host, _, _ := net.SplitHostPort(addr) // the node listens there, so it is valid
-	return strings.EqualFold(host, "localhost") || net.ParseIP(host).IsLoopback()
 }
 
 // unrouted lists the ranges that pod networks and VPNs use besides the private ones.

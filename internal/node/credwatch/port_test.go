@@ -7,8 +7,6 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-	"go.uber.org/zap"
-	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/testkit/virtual"
@@ -19,22 +17,22 @@ func TestWhichOpenPortsAreReported(t *testing.T) {
 	names := map[string]string{"public.test": "::ffff:203.0.113.7", "private.test": "::ffff:100.64.0.7"}
 
 	for _, tc := range []struct {
-		listen, advertise  string
-		warnings, problems int
+		listen, advertise string
+		problems          int
 	}{
-		{"127.0.0.1:1", "127.0.0.1:1", 0, 0},
-		{"[::1]:1", "[::1]:1", 0, 0},
-		{"localhost:1", "public.test:1", 0, 0},
-		{"127.0.0.1:1", "203.0.113.7:1", 0, 1},
-		{":1", "127.0.0.1:1", 1, 0},
-		{"0.0.0.0:1", "10.0.0.7:1", 1, 0},
-		{"[::]:1", "[fd00::7]:1", 1, 0},
-		{":1", "[fe80::7%eth0]:1", 1, 0},
-		{":1", "node-a", 1, 0},
-		{"private.test:1", "private.test:1", 1, 0},
-		{"public.test:1", "public.test:1", 1, 1},
-		{"10.0.0.7:1", "203.0.113.7:1", 1, 1},
-		{":1", "[2001:db8::7]:1", 1, 1},
+		{"127.0.0.1:1", "127.0.0.1:1", 0},
+		{"[::1]:1", "[::1]:1", 0},
+		{"localhost:1", "public.test:1", 0},
+		{"127.0.0.1:1", "203.0.113.7:1", 1},
+		{":1", "127.0.0.1:1", 0},
+		{"0.0.0.0:1", "10.0.0.7:1", 0},
+		{"[::]:1", "[fd00::7]:1", 0},
+		{":1", "[fe80::7%eth0]:1", 0},
+		{":1", "node-a", 0},
+		{"private.test:1", "private.test:1", 0},
+		{"public.test:1", "public.test:1", 1},
+		{"10.0.0.7:1", "203.0.113.7:1", 1},
+		{":1", "[2001:db8::7]:1", 1},
 	} {
 		virtual.Test(t, func(t *testing.T) {
 			lookups := 0
@@ -44,10 +42,6 @@ func TestWhichOpenPortsAreReported(t *testing.T) {
 				}
 				return []netip.Addr{netip.MustParseAddr(names[host])}, nil
 			}}
-
-			core, logs := observer.New(zap.WarnLevel)
-			port.Warn(zap.New(core))
-			require.Equal(t, tc.warnings, logs.Len(), tc)
 
 			list := problem.NewList("a")
 			port.Report(t.Context(), list)
