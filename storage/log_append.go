@@ -190,7 +190,7 @@ func (l *Log) makeDir() error {
 	if err := l.logs.retrier.Do(l.verifyMarker); err != nil {
 		return err
 	}
-	if err := l.logs.retrying().MkdirAll(l.dir, 0o755); err != nil {
+	if err := l.logs.retrying().MkdirAll(l.dir, dirMode); err != nil {
 		return err
 	}
 	l.hasDir.Store(true)

@@ -71,7 +71,7 @@ func (s *logSet) moveToQuarantine(from, base string, reason Reason) error {
 	}
 
 	to := s.fs.PathJoin(s.root, quarantineDir)
-	if err := s.fs.MkdirAll(to, 0o755); err != nil {
+	if err := s.fs.MkdirAll(to, dirMode); err != nil {
 		return err
 	}
 	if err := s.nameDurable(to); err != nil {

@@ -324,7 +324,7 @@ func (j *journal) create(home string) error {
 	if err := j.fs.RemoveAll(temp); err != nil {
 		return err
 	}
-	if err := j.fs.MkdirAll(temp, 0o755); err != nil {
+	if err := j.fs.MkdirAll(temp, dirMode); err != nil {
 		return err
 	}
 

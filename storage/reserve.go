@@ -302,7 +302,7 @@ func (r *reserve) releaseLocked(bytes int64) bool {
 // name, so that a node restarting on a full disk after a power loss still has that space.
 func (r *reserve) addLocked() error {
 	dir := r.fs.PathJoin(r.root, reserveDir)
-	if err := r.fs.MkdirAll(dir, 0o755); err != nil {
+	if err := r.fs.MkdirAll(dir, dirMode); err != nil {
 		return err
 	}
 

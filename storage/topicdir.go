@@ -237,7 +237,7 @@ func (s *logSet) createTopicDir(name string, inc Incarnation) (string, error) {
 }
 
 func (s *logSet) makeTopicDir(path, temp string, marker []byte) error {
-	if err := s.fs.MkdirAll(temp, 0o755); err != nil {
+	if err := s.fs.MkdirAll(temp, dirMode); err != nil {
 		return err
 	}
 	if err := fsync.WriteFile(s.fs, s.fs.PathJoin(temp, markerFile), marker); err != nil {

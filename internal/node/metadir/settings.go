@@ -17,7 +17,7 @@ type Settings struct{ SegmentBytes int64 }
 // those that initial returns, or returns its error.
 func LoadSettings(fsys storage.FS, dataDir string, initial func() (Settings, error)) (Settings, error) {
 	dir := Path(fsys, dataDir)
-	if err := fsys.MkdirAll(dir, 0o755); err != nil {
+	if err := fsys.MkdirAll(dir, 0o750); err != nil {
 		return Settings{}, fmt.Errorf("stele: create %s: %w", dir, err)
 	}
 

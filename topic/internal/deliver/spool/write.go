@@ -206,7 +206,7 @@ func (s *Spool) roll() (err error) {
 // Create creates an empty file, and its directory if necessary, durably.
 func Create(fs storage.FS, path string) (vfs.File, error) {
 	dir := fs.PathDir(path)
-	if err := fs.MkdirAll(dir, 0o755); err != nil {
+	if err := fs.MkdirAll(dir, 0o750); err != nil {
 		return nil, err
 	}
 	f, err := fs.OpenReadWrite(path, vfs.WriteCategoryUnspecified)

@@ -19,7 +19,7 @@ const keepOwnBytes = 64 << 20
 // attach returns the database that holds a store's keys, and their prefix. The caller must
 // release it.
 func (m *Memory) attach(env stores.Env, keepOwn int64) (_ *engine, prefix []byte, _ error) {
-	if err := env.FS.MkdirAll(env.Dir, 0o755); err != nil {
+	if err := env.FS.MkdirAll(env.Dir, 0o750); err != nil {
 		return nil, nil, err
 	}
 

@@ -130,7 +130,7 @@ func (w *worker) runCopy() error {
 	defer fail(nil)
 
 	var store Store
-	err := s.cfg.FS.MkdirAll(w.dir, 0o755)
+	err := s.cfg.FS.MkdirAll(w.dir, 0o750)
 	if err == nil {
 		env := Env{
 			Env:     s.env,
