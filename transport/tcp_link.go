@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -32,9 +33,10 @@ type link struct {
 	q    sendQueue
 	idle atomic.Int64 // keep-alive intervals without use or connection
 
-	up      atomic.Bool   // it has a connection
-	refused atomic.Bool   // see noteDial
-	dialed  notify.Signal // a dial has ended, and up shows its result
+	up        atomic.Bool   // it has a connection
+	connected atomic.Bool   // it has ever had one
+	refused   atomic.Bool   // see noteDial
+	dialed    notify.Signal // a dial has ended, and up shows its result
 
 	mu       sync.Mutex
 	calls    map[uint64]*call // calls in progress
@@ -44,8 +46,7 @@ type link struct {
 	// goroutines.
 	failures  int
 	notBefore time.Time
-	connected bool      // has ever connected
-	missing   time.Time // time of the first failed dial, if never connected
+	missing   time.Time // time of the first failed dial since the last connection
 }
 
 // Call states. A call that never reached callSent was definitely not executed.
@@ -253,15 +254,21 @@ func (l *link) backOff() {
 	l.notBefore = time.Now().Add(l.t.jitter(d))
 }
 
-// startupGrace is how long dial failures to a new peer go unlogged, because nodes do not all
-// start at once.
-const startupGrace = 10 * time.Second
+// absenceGrace is how long failures to reach a peer go unlogged, because nodes do not all
+// start at once, and restart one by one.
+const absenceGrace = 10 * time.Second
 
-// inStartupGrace reports whether err is a dial failure within startupGrace for a peer that has
-// never connected.
-func (l *link) inStartupGrace(err error) bool {
+// inAbsenceGrace reports whether err may come from a peer that is starting or restarting.
+func (l *link) inAbsenceGrace(err error) bool {
+	if errors.As(err, new(*HandshakeError)) {
+		return false // the peer is there, and refuses
+	}
+
+	// If no handshake with an address has ever worked, a broken one shows a wrong setting. Otherwise it may have met the peer's stop.
 	var dial *net.OpError
-	if l.connected || !errors.As(err, &dial) || dial.Op != "dial" {
+	unanswered := errors.As(err, &dial) && dial.Op == "dial"
+	worked := func(other *link) bool { return other.addr == l.addr && other.connected.Load() }
+	if !unanswered && !slices.ContainsFunc(l.t.allLinks(), worked) {
 		return false
 	}
 
@@ -269,24 +276,24 @@ func (l *link) inStartupGrace(err error) bool {
 	if l.missing.IsZero() {
 		l.missing = now
 	}
-	return now.Sub(l.missing) < startupGrace
+	return now.Sub(l.missing) < absenceGrace
 }
 
 func (l *link) fail(err error) {
 	l.backOff()
 	l.lose(err)
 	l.dialed.Broadcast()
-	if l.t.ctx.Err() == nil && !l.inStartupGrace(err) {
+	if l.t.ctx.Err() == nil && !l.inAbsenceGrace(err) {
 		l.t.notices.note(l.addr, "cannot reach peer", zap.Error(err))
 	}
 }
 
 // useConn sends over c until it closes.
 func (l *link) useConn(c *conn) {
-	if l.connected {
+	if l.connected.Swap(true) {
 		l.t.stats.reconnects.Add(1)
 	}
-	l.connected = true
+	l.missing = time.Time{}
 
 	began := time.Now()
 	c.link = l

@@ -273,7 +273,8 @@ func (n *Network) publishLocked() {
 				time.AfterFunc(abandonAfter, rt.abandon)
 			}
 			if l.via != 0 {
-				n.cfg.Logger.Warn("the link to a peer is broken; relaying", zap.String("peer", n.nameOf(node)), zap.String("via", n.nameOf(l.via)))
+				// A peer that has just restarted is often reached like this first. A lasting fault is listed as a problem.
+				n.cfg.Logger.Info("the link to a peer is broken; relaying", zap.String("peer", n.nameOf(node)), zap.String("via", n.nameOf(l.via)))
 			} else {
 				n.cfg.Logger.Info("stopped relaying to a peer", zap.String("peer", n.nameOf(node)), zap.Bool("reachable", l.up()))
 			}
