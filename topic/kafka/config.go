@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/stelelog/stele/internal/exposure"
 	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic/auth"
@@ -17,7 +18,9 @@ import (
 )
 
 // Config configures Serve. The zero value admits every client to all that the node's
-// stele.Config.Authorize allows.
+// stele.Config.Authorize allows. If other machines can reach the listener, Serve therefore refuses to
+// start unless there is a login, an Authorize function here or on the node, or AllowAnonymous.
+//
 // Use the same authentication and authorization on all nodes.
 type Config struct {
 	// Advertise is the host:port at which clients reach the listener. If empty, it
@@ -36,7 +39,8 @@ type Config struct {
 	// stays logged in after its token has expired.
 	AuthenticateToken func(ctx context.Context, token string) (user string, err error)
 
-	// AllowAnonymous also admits the clients that do not log in, with an empty user.
+	// AllowAnonymous admits the clients that do not log in, with an empty user. Without an Authorize
+	// function, they may read, write and delete every topic.
 	AllowAnonymous bool
 
 	// Authorize reports whether an access is allowed. It is called concurrently for
@@ -115,6 +119,20 @@ func (c *Config) complete(listener net.Addr, nodeAddr string) error {
 		return invalid.Field("Config.MemoryBytes", c.MemoryBytes, "8 MiB or more")
 	case c.MinSessionTimeout < minSession || c.MinSessionTimeout > maxSession:
 		return invalid.Field("Config.MinSessionTimeout", c.MinSessionTimeout, "1 s to 1 h")
+	}
+	return nil
+}
+
+// checkExposure refuses a listener at which anyone from another machine would have every right.
+func (c *Config) checkExposure(l net.Listener, nodeAuthorizes bool) error {
+	hasLogin := c.Authenticate != nil || c.AuthenticateToken != nil
+	if hasLogin || c.Authorize != nil || nodeAuthorizes || c.AllowAnonymous {
+		return nil
+	}
+
+	if addr, exposed := exposure.Of(l, ""); exposed {
+		return invalid.Field("Config.Authenticate", "<nil>",
+			"a login, Authorize or AllowAnonymous, because anyone who reaches "+addr+" could read and delete all topics")
 	}
 	return nil
 }

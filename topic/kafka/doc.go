@@ -3,7 +3,7 @@
 //
 // Call [Serve] on each node with a listener of your own:
 //
-//	listener, err := net.Listen("tcp", "127.0.0.1:9092") // beyond loopback, set Config.Authenticate
+//	listener, err := net.Listen("tcp", "127.0.0.1:9092") // any other address needs Config.Authenticate
 //	if err != nil {
 //		return err
 //	}

@@ -55,6 +55,9 @@ func Serve(ctx context.Context, node *stele.Node, l net.Listener, cfg Config) er
 	if err := cfg.complete(l.Addr(), node.Addr()); err != nil {
 		return err
 	}
+	if err := cfg.checkExposure(l, node.Internals().Gate.Restricts()); err != nil {
+		return err
+	}
 
 	parts, err := awaitNode(ctx, node)
 	if err == nil {
