@@ -44,7 +44,7 @@ type Daemon struct {
 	drained   func() bool
 	unready   atomic.Pointer[Unready]
 	failed    chan error    // receives the errors of the listeners
-	heldKafka *heldListener // nil without -kafka and -restore-archive auto
+	heldKafka *heldListener // nil unless Kafka clients wait for Prepare
 	stopKafka func()
 	stopRules func() // nil without -rules-file
 	token     atomic.Pointer[string]
@@ -105,6 +105,8 @@ func Start(ctx context.Context, n *Flags, stderr io.Writer, unready *Unready) (_
 		failed:  make(chan error, 2),
 	}
 	d.SetUnready(unready)
+	held := d.holdIfEmpty()
+
 	d.token.Store(&n.Admin.Token)
 	handler, err := d.handler()
 	if err != nil {
@@ -122,7 +124,7 @@ func Start(ctx context.Context, n *Flags, stderr io.Writer, unready *Unready) (_
 		zap.Stringer("http", d.HTTP), zap.String("dir", config.Dir))
 	go func() { d.failed <- fmt.Errorf("the HTTP server ended: %w", d.server.Serve(web)) }()
 
-	if kafka != nil && n.Archive.Restore.auto { // Kafka clients dial brokers directly, whatever /ready says
+	if kafka != nil && (n.Archive.Restore.auto || held) { // Kafka clients dial brokers directly, whatever /ready says
 		d.heldKafka = holdListener(kafka)
 		kafka = d.heldKafka
 	}

@@ -47,8 +47,9 @@ type Flags struct {
 	StopWait    time.Duration // limit of the wait for stele.Node.WaitToStop after a signal; 0 skips it
 	DrainTime   time.Duration // how long the program may work between WaitToStop and Stop
 	Archive     ArchiveFlags
-	rules       *rulesFile // nil without -rules-file
-	apiCert     *apiCert   // nil without HTTPS
+	Env         func(name string) (value string, set bool) // os.LookupEnv if nil
+	rules       *rulesFile                                 // nil without -rules-file
+	apiCert     *apiCert                                   // nil without HTTPS
 	tokenFile   *cmdline.File
 	kafka       kafkaFlags
 }
@@ -128,7 +129,10 @@ func (n *Flags) Define(f *flag.FlagSet) (finish func() error) {
 		if n.Level, err = zapcore.ParseLevel(*level); err != nil {
 			return cmdline.Usagef("-log %q: want debug, info, warn or error", *level)
 		}
-		if err := cmp.Or(secure(), restrict(), n.kafka.check(), archive()); err != nil {
+		if err := cmp.Or(secure(), restrict(), archive()); err != nil {
+			return err
+		}
+		if err := cmp.Or(n.checkUnusedCredentials(), n.completeKafka()); err != nil {
 			return err
 		}
 

@@ -13,6 +13,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/internal/exposure"
 	"github.com/stelelog/stele/topic/kafka"
 )
 
@@ -20,6 +21,7 @@ import (
 type kafkaFlags struct {
 	addr, advertise string
 	users           *keyringUsers // nil without -keyring-file
+	anonymous       bool          // clients need not log in
 }
 
 func (k *kafkaFlags) define(f *flag.FlagSet) {
@@ -29,9 +31,31 @@ func (k *kafkaFlags) define(f *flag.FlagSet) {
 		"`address` at which Kafka clients reach this node (default: -kafka, with a wildcard host replaced by the node's host)")
 }
 
-func (k *kafkaFlags) check() error {
-	if k.addr == "" && k.advertise != "" {
-		return cmdline.Usagef("-kafka-advertise needs -kafka")
+// completeKafka decides whether Kafka clients must log in, once all credentials are known.
+func (n *Flags) completeKafka() error {
+	k := &n.kafka
+	c := &n.Config
+	if k.addr == "" {
+		if k.advertise != "" {
+			return cmdline.Usagef("-kafka-advertise needs -kafka")
+		}
+		return nil
+	}
+
+	// Beside a credential, -trust-network is only left over from the time before it.
+	hasCredential := c.Secret != nil || c.LoadSecrets != nil || c.TLS != nil || exposure.VerifiesPeers(c.ServerTLS)
+	trusted := c.TrustNetwork && !hasCredential
+
+	switch {
+	case n.Admin.Token != "": // everyone logs in
+	case c.Authorize != nil: // the rules say what a client without a login may do
+		k.anonymous = true
+	case k.users != nil: // a login would be pointless if a client without one had every right
+	case exposure.IsLoopback(k.addr) || trusted:
+		k.anonymous = true
+	default:
+		return cmdline.Usagef("-kafka %s: anyone who reaches it could read and delete all topics: require a login with -keyring-file, "+
+			"or say what clients may do with -rules-file, in which the line \"* * all\" allows everything", k.addr)
 	}
 	return nil
 }
@@ -42,7 +66,7 @@ func (k *kafkaFlags) serve(node *stele.Node, l net.Listener, token func() string
 	if l == nil {
 		return func() {}
 	}
-	cfg := kafka.Config{Advertise: k.advertise, AutoCreateTopics: true, AllowAnonymous: token() == ""}
+	cfg := kafka.Config{Advertise: k.advertise, AutoCreateTopics: true, AllowAnonymous: k.anonymous}
 	if token() != "" || k.users != nil {
 		k.users.secrets("") // so that an invalid edit cannot come before the first valid reading
 		cfg.Authenticate = func(_ context.Context, user, password string) error {

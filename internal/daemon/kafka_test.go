@@ -27,9 +27,14 @@ import (
 // kafkaOf serves Kafka clients as the flags say. visible returns the topics that a user sees, or "refused". The
 // empty user does not log in.
 func kafkaOf(t *testing.T, token string, args ...string) (visible func(user, password string) string) {
-	var n Flags
 	rules := write(t, filepath.Join(t.TempDir(), "rules"), "mailer emails view\n* public view")
-	require.NoError(t, parse(&n, append(args, "-rules-file", rules, "-kafka", "kafka:1", "-kafka-advertise", "kafka:1")...))
+	return kafkaWithoutRules(t, token, append(args, "-rules-file", rules)...)
+}
+
+func kafkaWithoutRules(t *testing.T, token string, args ...string) (visible func(user, password string) string) {
+	var n Flags
+	n.Admin.Token = token
+	require.NoError(t, parse(&n, append(args, "-kafka", "kafka:1", "-kafka-advertise", "kafka:1")...))
 	node := topictest.Start(t, 1, func(cfg *stele.Config) { cfg.Authorize = n.Config.Authorize }).Node(0)
 	for _, name := range []string{"emails", "public"} {
 		_, err := node.CreateTopic(t.Context(), name, stele.TopicConfig{})
@@ -129,4 +134,47 @@ func TestKafkaClientsWaitUntilTheDataIsCurrent(t *testing.T) {
 	require.ErrorIs(t, read(500*time.Millisecond), os.ErrDeadlineExceeded)
 	require.NoError(t, d.Prepare(t.Context(), nil))
 	require.NoError(t, read(20*time.Second))
+}
+
+func TestWhenKafkaClientsNeedNoLogin(t *testing.T) {
+	dir := t.TempDir()
+	files := strings.NewReplacer(
+		"SECRET", write(t, filepath.Join(dir, "secret"), "secret-0123456789"),
+		"KEYRING", write(t, filepath.Join(dir, "keyring"), "@members secret-0123456789\nann secret-9876543210"),
+		"RULES", write(t, filepath.Join(dir, "rules"), "* * all"),
+	)
+
+	// The flags are only parsed, so nothing listens.
+	for line, want := range map[string]string{
+		"-kafka 127.0.0.1:9092":                       "anonymous",
+		"-kafka 127.0.0.1:9092 -secret-file SECRET":   "anonymous",
+		"-kafka 127.0.0.1:9092 -keyring-file KEYRING": "login",
+		"-kafka :9092":                                          "refused",
+		"-kafka :9092 -insecure":                                "refused",
+		"-kafka :9092 -secret-file SECRET":                      "refused",
+		"-kafka :9092 -secret-file SECRET -trust-network":       "refused",
+		"-kafka :9092 -trust-network":                           "anonymous",
+		"-kafka :9092 -secret-file SECRET -rules-file RULES":    "anonymous",
+		"-kafka :9092 -keyring-file KEYRING":                    "login",
+		"-kafka :9092 -keyring-file KEYRING -rules-file RULES":  "anonymous",
+		"-kafka :9092 -api-token-file SECRET -rules-file RULES": "login",
+	} {
+		var n Flags
+		err := parse(&n, strings.Fields(files.Replace(line))...)
+		if want == "refused" {
+			require.ErrorContains(t, err, "-rules-file", line)
+			continue
+		}
+		require.NoError(t, err, line)
+		require.Equal(t, want == "anonymous", n.kafka.anonymous, line)
+	}
+}
+
+func TestAKeyringWithoutRulesRefusesAClientThatDoesNotLogIn(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		keyring := write(t, filepath.Join(t.TempDir(), "keyring"), "@members secret-0123456789\nann secret-9876543210")
+		visible := kafkaWithoutRules(t, "", "-keyring-file", keyring)
+		require.Equal(t, "emails public", visible("ann", "secret-9876543210"))
+		require.Equal(t, "refused", visible("", ""))
+	})
 }

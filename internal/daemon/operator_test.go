@@ -282,11 +282,19 @@ func (o *operator) startEmpty() {
 	o.note("started without a restore")
 	o.production.kill()
 	empty := newDeployment(o.T, "shop", 1, o.anyClock())
-	require.Nil(o, empty.start(toOwn))
+	require.NotNil(o, empty.start(toOwn))
+	require.Contains(o, empty.settle("restore_failed").Reason, "-restore-archive auto")
+	empty.kill()
+
+	// A program that starts the archive by itself is not held back.
+	require.Nil(o, empty.start(""))
+	archiver, err := archive.Start(o.Context(), empty.Current(), o.store, archive.Config{})
+	require.NoError(o, err)
 	empty.save("stray")
 	time.Sleep(time.Second)
 	require.Contains(o, empty.problems(), "archive_ambiguous")
 	empty.kill()
+	archiver.Close()
 	o.rivals = true
 	o.lose()
 }

@@ -31,11 +31,17 @@ func (r *RestoreFlags) Unready() *Unready {
 }
 
 // Prepare restores the cluster and starts archiving, as far as the flags ask for it, and then calls SetUnready with
-// next. It repeats a restore until that succeeds or ctx ends. It must have returned before Stop is called.
+// next. It repeats a restore until that succeeds or ctx ends. Without a restore, it does not return while the cluster
+// is empty and its archive is not. It must have returned before Stop is called.
 func (d *Daemon) Prepare(ctx context.Context, next *Unready) error {
 	r := &d.flags.Archive.Restore
 	if r.Given() {
 		if err := d.restore(ctx, r); err != nil {
+			return err
+		}
+	}
+	if d.flags.Archive.checksArchive() {
+		if err := d.awaitNotEmptied(ctx); err != nil {
 			return err
 		}
 	}

@@ -136,6 +136,7 @@ func (d *deployment) boot(line string) {
 		d.sim.Start(i)
 		daemon := &Daemon{Node: d.sim.Node(i), Log: zap.NewNop(), flags: flags}
 		daemon.SetUnready(&Unready{Code: "starting"})
+		daemon.holdIfEmpty()
 		d.daemons = append(d.daemons, daemon)
 		d.preparing.Go(func() { _ = daemon.Prepare(ctx, nil) }) // a failure leaves it unready
 	}

@@ -40,6 +40,8 @@ func (n *Flags) defineSecurity(f *flag.FlagSet) func() error {
 	}
 	f.BoolVar(&n.Admin.Insecure, "insecure", n.Admin.Insecure,
 		"without a token, serve the whole API to everyone, instead of only probes and metrics")
+	f.BoolVar(&n.Config.TrustNetwork, "trust-network", n.Config.TrustNetwork,
+		"without TLS or a secret, accept nodes, clients and Kafka clients from other machines, all of which then have every right")
 	hosts := f.String("http-hosts", strings.Join(n.Admin.Hosts, ","), "further domain `names` under which the API is served: name,...")
 	return func() error {
 		n.Admin.Hosts = cmdline.Split(*hosts)

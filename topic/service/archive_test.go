@@ -6,6 +6,7 @@ import (
 	"flag"
 	"io"
 	"net"
+	"path/filepath"
 	"testing"
 	"time"
 
@@ -50,6 +51,14 @@ func TestServiceArchivesItsLastWritesAndRestoresThem(t *testing.T) {
 		f.Write("t", 0, feature.Words("a b")...)
 	}, "-archive", store))
 	require.NoError(t, runAlone(t, func(f *feature.Fixture) { require.Equal(t, "a b", f.Text("t")) }, "-archive", store, "-restore-archive", "latest"))
-	require.ErrorContains(t, runAlone(t, nil, "-archive", store, "-archive-keep", "1s"), "Config.Keep")
-	require.ErrorContains(t, runAlone(t, nil, "-archive", store, "-archive-exclude", "a,b*c"), "Config.Exclude")
+	require.ErrorContains(t, runAlone(t, nil, "-archive", t.TempDir(), "-archive-keep", "1s"), "Config.Keep")
+	require.ErrorContains(t, runAlone(t, nil, "-archive", t.TempDir(), "-archive-exclude", "a,b*c"), "Config.Exclude")
+}
+
+func TestANewServiceStartsWithAnArchiveDirectoryThatDoesNotExistYet(t *testing.T) {
+	longtest.SkipSlow(t)
+	require.NoError(t, runAlone(t, func(f *feature.Fixture) {
+		f.Create("t", stele.TopicConfig{})
+		require.NoError(t, archive.Sync(f.Ctx, f.Current()))
+	}, "-archive", filepath.Join(t.TempDir(), "archive")))
 }

@@ -3,6 +3,7 @@ package service
 import (
 	"cmp"
 	"flag"
+	"os"
 	"slices"
 	"strings"
 	"time"
@@ -13,9 +14,6 @@ import (
 	"github.com/stelelog/stele/internal/node/discovery"
 	"github.com/stelelog/stele/topic/admin"
 )
-
-// alonePeers is the cluster of a service that is started without a name, peers or a cluster to join.
-const alonePeers = "a=127.0.0.1:7101@127.0.0.1:8101"
 
 // options is a service's command line.
 type options struct {
@@ -38,6 +36,7 @@ func parse(f *flag.FlagSet, args []string, env func(string) (string, bool), cfg 
 		Peers:    daemon.LocalPeers,
 		DataRoot: cmp.Or(cfg.Cluster, "stele") + "-data",
 		Audit:    true,
+		Env:      env,
 	}}
 
 	own := flag.NewFlagSet("", flag.ContinueOnError)
@@ -61,6 +60,9 @@ func parse(f *flag.FlagSet, args []string, env func(string) (string, bool), cfg 
 			c.Name = "a"
 			o.node.Peers = alonePeers
 			c.Dir = cmp.Or(c.Dir, o.node.DataRoot+"/alone")
+			if err := o.checkMeantAlone(env, os.Environ()); err != nil {
+				return nil, err
+			}
 		}
 	}
 

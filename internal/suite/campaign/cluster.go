@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -106,6 +107,17 @@ type node struct {
 	process *process // nil: it does not run
 }
 
+// flagsToTrustNetwork returns the flags with which the program in a node's command serves other namespaces without
+// a credential. Releases up to 0.12.0 do that unasked, and lack -trust-network.
+func flagsToTrustNetwork(command []string) []string {
+	program := command[slices.Index(command, "node")-1]
+	help, _ := exec.Command(program, "node", "-h").CombinedOutput() // a program that fails here also fails to start
+	if !strings.Contains(string(help), "-trust-network") {
+		return nil
+	}
+	return []string{"-trust-network", "-insecure"}
+}
+
 // process is one run of a node.
 type process struct {
 	*exec.Cmd
@@ -125,7 +137,8 @@ func (n *node) start() error {
 		return err
 	}
 	defer log.Close()
-	p := &process{Cmd: exec.Command(n.command[0], n.command[1:]...), ended: make(chan struct{})}
+	args := slices.Concat(n.command[1:], flagsToTrustNetwork(n.command))
+	p := &process{Cmd: exec.Command(n.command[0], args...), ended: make(chan struct{})}
 	p.Stdout = log
 	p.Stderr = log
 	p.SysProcAttr = childAttributes()

@@ -27,7 +27,8 @@ type Config struct {
 	HTTP string
 	// Token is the API's token, unless -api-token-file is given.
 	Token string
-	// Insecure makes -insecure and -audit=false the defaults of the command "node".
+	// Insecure makes -insecure and -audit=false the defaults of the command "node". The first applies
+	// only to an API on a loopback address.
 	Insecure bool
 	// Stdin, Stdout and Stderr default to those of the process.
 	Stdin          io.Reader

@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/cmdline"
 	"github.com/stelelog/stele/internal/daemon"
+	"github.com/stelelog/stele/internal/exposure"
 	"github.com/stelelog/stele/topic/admin"
 )
 
@@ -28,6 +29,7 @@ To add a node to a running cluster, start it with an empty directory and -join i
 -peers. The node keeps its identity when it restarts. If all nodes use -join, for example
 with one DNS name, they wait until "{cli} init" creates the cluster.
 
+A node that other machines can reach needs -cert-dir or -secret-file, or else -trust-network.
 Without a token or -insecure, -http serves only probes and metrics.
 
 Exit status:
@@ -54,7 +56,15 @@ func parseNode(args []string, io console) (*daemon.Flags, error) {
 	if err := f.parse(args, false); err != nil {
 		return nil, err
 	}
-	return n, finish()
+	if err := finish(); err != nil {
+		return n, err
+	}
+
+	// Only the flag itself opens the API to other machines.
+	if !cmdline.Given(f.FlagSet, "insecure") && !exposure.IsLoopback(n.HTTP) {
+		n.Admin.Insecure = false
+	}
+	return n, nil
 }
 
 // runJoin is node, of which it expects -join.
