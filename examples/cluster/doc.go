@@ -1,6 +1,6 @@
 // Cluster runs one node of a replicated topic log per process, over TCP. It is also a
 // client for the nodes. It is the stele command of package topic/admin under another name, with
-// an API that is open by default, and without the variables STELE_HTTP and STELE_TOKEN.
+// an API that is open by default on loopback, and without the variables STELE_HTTP and STELE_TOKEN.
 //
 // # Three nodes in three terminals
 //

@@ -15,7 +15,6 @@ import (
 	"flag"
 	"fmt"
 	"log"
-	"log/slog"
 	"os"
 	"os/signal"
 	"syscall"
@@ -53,8 +52,7 @@ func main() {
 func run(ctx context.Context) error {
 	secret := []byte(os.Getenv("STELE_SECRET"))
 	cfg := stele.Config{
-		Dir:        *name + "-data",
-		LogHandler: slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}),
+		Dir: *name + "-data",
 	}
 	if *name == centreName { // a device opens no port
 		cfg.Cluster = centreName

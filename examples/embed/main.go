@@ -5,8 +5,6 @@ import (
 	"context"
 	"fmt"
 	"log"
-	"log/slog"
-	"os"
 	"time"
 
 	"github.com/stelelog/stele"
@@ -14,8 +12,7 @@ import (
 
 func main() {
 	ctx := context.Background()
-	warnings := slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}) // by default, a node logs nothing
-	node, err := stele.Open(ctx, stele.Config{Dir: "hello-data", LogHandler: warnings})
+	node, err := stele.Open(ctx, stele.Config{Dir: "hello-data"})
 	check(err)
 	defer node.Shutdown(ctx) // in a cluster, give it a deadline
 	_, err = node.EnsureTopic(ctx, "greetings", stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}})

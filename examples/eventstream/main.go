@@ -30,7 +30,7 @@ import (
 )
 
 func main() {
-	cfg := stele.Config{Cluster: "events", Secret: []byte(os.Getenv("STELE_SECRET")), LogHandler: slog.Default().Handler()}
+	cfg := stele.Config{Cluster: "events", Secret: []byte(os.Getenv("STELE_SECRET"))}
 	flag.StringVar(&cfg.Name, "name", "", "`name` of this node, whose data is in events-data-NAME")
 	addr := flag.String("addr", "localhost:8080", "`host:port` at which clients and the other nodes reach this one")
 	flag.Func("join", "`host:port` of a running member; repeat for each", func(s string) error { cfg.Join = append(cfg.Join, s); return nil })

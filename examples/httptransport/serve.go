@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"net/netip"
 	"path"
 	"strconv"
 	"strings"
@@ -24,6 +25,10 @@ const (
 
 // ServeHTTP is what the host mounts: mux.Handle("/stele/", t).
 func (t *Transport) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if isStranger(r) {
+		http.Error(w, "a node on another machine needs a client certificate", http.StatusUnauthorized)
+		return
+	}
 	if strings.HasSuffix(r.URL.Path, httptransport.Path) {
 		t.listener.ServeHTTP(w, r) // the links check the peer's identity
 		return
@@ -49,6 +54,13 @@ func (t *Transport) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	t.serveCall(w, r, from)
+}
+
+// isStranger reports whether a request comes from another machine, without a certificate that the server has verified.
+func isStranger(r *http.Request) bool {
+	from, _ := netip.ParseAddrPort(r.RemoteAddr)
+	certified := r.TLS != nil && len(r.TLS.VerifiedChains) > 0
+	return !from.Addr().IsLoopback() && !certified
 }
 
 // rejected returns the error for a response to a request that reached no handler.

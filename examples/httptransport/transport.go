@@ -35,7 +35,8 @@
 // ResponseController find the connection (method Unwrap). The timeouts of the
 // server, meant for pages, are lifted for these requests. The identity check
 // rejects misconfigured peers, but not attackers: for that, give the server and
-// Config.HTTP certificates, and use https in the addresses.
+// Config.HTTP certificates, and use https in the addresses. Requests from other
+// machines are refused unless the server has verified their certificate.
 //
 // # Goroutines
 //
@@ -140,10 +141,11 @@ func New(cfg Config) (*Transport, error) {
 	t.ctx, t.cancel = context.WithCancel(context.Background())
 	var err error
 	t.links, err = transport.NewTCP(transport.TCPConfig{
-		Listener: t.listener,
-		Dialer:   httptransport.Dialer(cfg.HTTP.TLSClientConfig),
-		MaxFrame: cfg.MaxFrame,
-		Logger:   zap.New(stele.NewSlogCore(cfg.Log.Handler())),
+		Listener:     t.listener,
+		Dialer:       httptransport.Dialer(cfg.HTTP.TLSClientConfig),
+		MaxFrame:     cfg.MaxFrame,
+		TrustNetwork: true, // ServeHTTP has turned strangers away
+		Logger:       zap.New(stele.NewSlogCore(cfg.Log.Handler())),
 	})
 	return t, err
 }

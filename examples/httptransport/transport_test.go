@@ -5,6 +5,8 @@ package main
 import (
 	"bytes"
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"io"
 	"log"
@@ -157,6 +159,7 @@ func TestStrangers(t *testing.T) {
 	answers := began(t, Config{})
 	ask := func(path string, set func(h http.Header)) *http.Response {
 		r := httptest.NewRequestWithContext(t.Context(), http.MethodPost, path, bytes.NewReader([]byte("body")))
+		r.RemoteAddr = "127.0.0.1:1"
 		answers.introduce(r.Header)
 		set(r.Header)
 		w := httptest.NewRecorder()
@@ -189,4 +192,23 @@ func TestStrangers(t *testing.T) {
 	require.Equal(t, http.StatusBadRequest, resp.StatusCode, "a damaged request")
 	require.Zero(t, answers.Stats().CallsServed)
 	require.EqualValues(t, 7, answers.Stats().Refused)
+}
+
+func TestAnotherMachineNeedsACertificate(t *testing.T) {
+	answers := began(t, Config{})
+	status := func(path string, secured *tls.ConnectionState) int {
+		r := httptest.NewRequestWithContext(t.Context(), http.MethodPost, path, nil) // its RemoteAddr is not loopback
+		r.TLS = secured
+		answers.introduce(r.Header)
+		w := httptest.NewRecorder()
+		answers.ServeHTTP(w, r)
+		return w.Code
+	}
+
+	verified := &tls.ConnectionState{VerifiedChains: [][]*x509.Certificate{{new(x509.Certificate)}}}
+	for path, admitted := range map[string]int{"/stele/call": http.StatusBadRequest, "/stele/_stele": http.StatusUpgradeRequired} {
+		require.Equal(t, http.StatusUnauthorized, status(path, nil))
+		require.Equal(t, http.StatusUnauthorized, status(path, new(tls.ConnectionState)))
+		require.Equal(t, admitted, status(path, verified))
+	}
 }

@@ -11,7 +11,6 @@ import (
 	"errors"
 	"fmt"
 	"log"
-	"log/slog"
 	"os"
 	"os/signal"
 	"syscall"
@@ -31,7 +30,6 @@ func main() {
 		Dir:            "hello-data-" + os.Args[1],
 		InitialMembers: []stele.Peer{{Name: "a", Addr: "127.0.0.1:7941"}, {Name: "b", Addr: "127.0.0.1:7942"}, {Name: "c", Addr: "127.0.0.1:7943"}},
 		Secret:         []byte(os.Getenv("STELE_SECRET")),
-		LogHandler:     slog.Default().Handler(),
 	})
 	check(err)
 	check(node.WaitReady(ctx)) // the first start needs all three

@@ -43,7 +43,7 @@ func (m Map) Restore(r io.Reader) error {
 }
 
 func main() {
-	cfg := stele.Config{LogHandler: slog.Default().Handler()}
+	var cfg stele.Config
 	flag.StringVar(&cfg.Name, "name", "a", "this node's name")
 	flag.StringVar(&cfg.Dir, "dir", "data", "its data directory")
 	flag.Parse()
