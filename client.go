@@ -79,7 +79,8 @@ type ClientConfig struct {
 	// MemoryPercent derives the default of MemoryBytes from the memory limit of the process,
 	// as in Config.
 	MemoryPercent int
-	// DeleteGrace is the grace period of DeleteTopic calls without [WithGrace].
+	// DeleteGrace is the grace period of DeleteTopic calls without [WithGrace]. The default, 0,
+	// takes the longest Config.DeleteGrace of the members.
 	DeleteGrace time.Duration
 }
 
@@ -281,6 +282,7 @@ func (n *Node) connect(ctx context.Context) (err error) {
 		Propagator:      n.cfg.Propagator,
 		Validate:        n.cfg.Validate,
 		DeleteGrace:     n.cfg.DeleteGrace,
+		MembersGrace:    n.membersGrace,
 		MaxPendingBytes: n.cfg.limits().Pending,
 		MaxMessageBytes: int(n.net.Limit()),
 	})

@@ -2,6 +2,7 @@ package topic
 
 import (
 	"context"
+	"time"
 
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/access"
@@ -172,7 +173,7 @@ func (m *Manager) Internals() access.Topics {
 		Mirrors:     &m.ext.mirrors,
 		AwaitPoint:  m.awaitPoint,
 		LocalEnd:    m.localEnd,
-		DeleteGrace: m.cfg.DeleteGrace,
+		DeleteGrace: func(ctx context.Context) (time.Duration, error) { return m.deleter.graceOf(ctx) },
 		ServeStores: func(h ext.ReplicaHandler) { m.ext.stores.Store(&h) },
 
 		ServeOutputs:  func(f ext.Outputs) { m.ext.outputs.Store(&f) },

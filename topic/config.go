@@ -121,6 +121,9 @@ type Config struct {
 	// DeleteGrace is how long a deleted topic can be undeleted, for DeleteTopic calls on this
 	// node without WithGrace: 1 s to 10 years. The default, 0, deletes at once.
 	DeleteGrace time.Duration
+	// MembersGrace, if not nil, returns the grace period to use while DeleteGrace is 0. It is called
+	// for each such deletion, possibly concurrently, and again after an error that may pass.
+	MembersGrace func(context.Context, []metastore.Member) (time.Duration, error)
 	// EraseWithin is stele.Config.EraseWithin: 0, or 1 h to 10 years.
 	EraseWithin time.Duration
 	// NoBalance stops replicas from moving unless their node drains. By default they also move

@@ -50,16 +50,12 @@ type deleter struct {
 // decommissioned with force. Such a member may still acknowledge records if it is only cut off.
 func (m *Manager) DeleteTopic(ctx context.Context, name string, opts ...DeleteOption) error {
 	ctx, end := m.trace.Begin(ctx, request.Operation{Name: OpDeleteTopic, Topic: name, Partition: -1})
-	grace := m.cfg.DeleteGrace
-	for _, o := range opts {
-		grace = o.grace
-	}
-	err := m.deleter.deleteTopic(ctx, name, grace)
+	err := m.deleter.deleteTopic(ctx, name, opts)
 	end(err)
 	return err
 }
 
-func (d *deleter) deleteTopic(ctx context.Context, name string, grace time.Duration) error {
+func (d *deleter) deleteTopic(ctx context.Context, name string, opts []DeleteOption) error {
 	ctx, cancel, err := d.m.whileOpen(ctx)
 	defer cancel()
 
@@ -76,7 +72,7 @@ func (d *deleter) deleteTopic(ctx context.Context, name string, grace time.Durat
 		return request.Explain(ctx, err, "delete %q", name)
 	}
 
-	return d.deleteIncarnation(ctx, t, grace)
+	return d.deleteIncarnation(ctx, t, opts...)
 }
 
 func (h brokerHost) Delete(ctx context.Context, t metastore.Topic) error {
@@ -84,14 +80,19 @@ func (h brokerHost) Delete(ctx context.Context, t metastore.Topic) error {
 	ctx, cancel, err := h.m.whileOpen(ctx)
 	defer cancel()
 	if err == nil {
-		err = h.m.deleter.deleteIncarnation(ctx, t, h.m.cfg.DeleteGrace)
+		err = h.m.deleter.deleteIncarnation(ctx, t)
 	}
 	end(err)
 	return err
 }
 
 // deleteIncarnation deletes t, and never a later topic of the same name.
-func (d *deleter) deleteIncarnation(ctx context.Context, t metastore.Topic, grace time.Duration) error {
+func (d *deleter) deleteIncarnation(ctx context.Context, t metastore.Topic, opts ...DeleteOption) error {
+	grace, err := d.graceOf(ctx, opts...)
+	if err != nil {
+		return request.Explain(ctx, err, "delete %q", t.Name)
+	}
+
 	d.m.saveBefore(ctx, &t, true)
 
 	if grace != 0 {

@@ -44,5 +44,5 @@ func (d *deleter) deleteOrphan(ctx context.Context, t *metastore.Topic) error {
 	if _, err := d.cfg.Meta.Confirm(ctx, metastore.IncarnationDead(owner)); err != nil {
 		return err
 	}
-	return d.deleteIncarnation(ctx, *t, 0)
+	return d.deleteIncarnation(ctx, *t, WithGrace(0))
 }

@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"go.uber.org/zap"
@@ -54,12 +55,32 @@ import (
 //
 // The period is measured with the cluster's time, by the metadata leader.
 
-// DeleteOption is an option of DeleteTopic.
-type DeleteOption struct{ grace time.Duration }
+// DeleteOption is an option of DeleteTopic. The zero value has no effect.
+type DeleteOption struct{ grace *time.Duration }
 
 // WithGrace sets how long the deleted topic can be undeleted: 1 s to 10 years, truncated to
 // milliseconds. Zero deletes it at once, regardless of Config.DeleteGrace.
-func WithGrace(grace time.Duration) DeleteOption { return DeleteOption{grace} }
+func WithGrace(grace time.Duration) DeleteOption { return DeleteOption{&grace} }
+
+// graceOf returns the grace period of a deletion: that of its options, else the node's, else the members'.
+func (d *deleter) graceOf(ctx context.Context, opts ...DeleteOption) (grace time.Duration, err error) {
+	for _, o := range slices.Backward(opts) {
+		if o.grace != nil {
+			return *o.grace, nil
+		}
+	}
+	if d.cfg.DeleteGrace != 0 || d.cfg.MembersGrace == nil {
+		return d.cfg.DeleteGrace, nil
+	}
+
+	err = request.Retrier{Again: request.Transient, Life: d.lifetime, Patience: d.cfg.CallTimeout}.Do(ctx, func() (err error) {
+		ctx, cancel := clock.CancelAfter(ctx, d.cfg.CallTimeout)
+		defer cancel()
+		grace, err = d.cfg.MembersGrace(ctx, d.cfg.Meta.Members())
+		return err
+	})
+	return grace, err
+}
 
 // isOver reports whether producers and readers see the topic as deleted, with or without a
 // grace period.

@@ -18,6 +18,10 @@ const Method = "status.report"
 // ignore it, and send their whole report.
 const BriefRequest = "brief"
 
+// GraceRequest, as the request of Method, asks only for Report.DeleteGrace. Releases up to 0.12.0
+// ignore it, and send their whole report, which lacks that field.
+const GraceRequest = "grace"
+
 // MethodProblems gives a member all of a client's problems. Older releases refuse it, and nothing is
 // stored. The request is a Report in the format above with only Problems set, and the response is empty.
 const MethodProblems = "status.problems"

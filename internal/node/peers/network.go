@@ -77,6 +77,7 @@ type Config struct {
 	Logger        *zap.Logger
 	Report        func() status.Report
 	Brief         func() status.Brief
+	DeleteGrace   time.Duration
 	Problems      *problem.List               // takes those of clients
 	Disk          func() metastore.Impairment // NotImpaired, DiskFull or DiskFailing
 	RelayBytes    int                         // bounds the relayed calls and streams in flight to one target, and also heldResponses

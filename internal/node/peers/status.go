@@ -10,6 +10,9 @@ import (
 // report returns the node's report. Any client may ask for it, so clients get no error of a handler or
 // state machine, which can hold a record.
 func (n *Network) report(_ context.Context, q request) ([]byte, error) {
+	if string(q.body) == status.GraceRequest {
+		return status.Report{DeleteGrace: n.cfg.DeleteGrace}.Encode()
+	}
 	if string(q.body) == status.BriefRequest && !isClient(q.from.Node) {
 		brief := n.cfg.Brief()
 		return status.Report{Facts: brief.Facts, Machines: brief.Machines}.Encode()

@@ -95,7 +95,7 @@ func runDelete(ctx context.Context, args []string, io console) error {
 	f := newFlags("delete", deleteAbout, io)
 	grace := f.Duration("grace", 0,
 		"`duration` for which the topic can be undeleted, such as 7d; 0 deletes it permanently. "+
-			"The default is the node's -delete-grace")
+			"The default is the node's -delete-grace, or else the longest of the members")
 	f.destructive()
 
 	return f.askTopic(args, func(c *client.Client, topic string) error {

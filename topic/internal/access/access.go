@@ -21,8 +21,8 @@ import (
 type Topics struct {
 	Broker
 	Loader Loader
-	// DeleteGrace is the grace period of a deletion that names none.
-	DeleteGrace time.Duration
+	// DeleteGrace returns the grace period of a deletion that names none. It may ask the members.
+	DeleteGrace func(context.Context) (time.Duration, error)
 	// Archiving is the node's part in a continuous archive.
 	Archiving *archiving.Member
 	// Mirrors holds the mirrors that run on the node.

@@ -35,7 +35,12 @@ func (s *Server) deleteTopicEffect(ctx context.Context, in deleteTopicIn) (e api
 	defaults, _ := metastore.StoredConfig(t.Config, stele.TopicConfig{}) // they are valid
 	oldSettings[topicSettings](&e, t.Config, defaults)
 
-	if grace := s.graceOf(in); grace > 0 {
+	grace, err := s.graceOf(ctx, in)
+	if err != nil {
+		return api.Effect{}, err
+	}
+
+	if grace > 0 {
 		e.Summary = fmt.Sprintf("deletes, with a grace period of %v, %s", grace, what)
 		e.UndoWith("undelete", "-topic", t.Name)
 	} else {
@@ -54,11 +59,17 @@ func (s *Server) deleteTopicEffect(ctx context.Context, in deleteTopicIn) (e api
 	return e, nil
 }
 
-func (s *Server) graceOf(in deleteTopicIn) (grace time.Duration) {
-	if topics := s.node.Internals().Topics; topics != nil {
-		grace = topics.Internals().DeleteGrace
+// graceOf returns the grace period that a deletion gets.
+func (s *Server) graceOf(ctx context.Context, in deleteTopicIn) (time.Duration, error) {
+	if in.Grace != nil {
+		return *in.Grace, nil
 	}
-	return or(in.Grace, grace)
+
+	// This waits until the node knows the members. A missing topic may be an unfinished restore.
+	if _, err := s.node.DescribeTopic(ctx, in.Topic); err != nil && !errors.Is(err, stele.ErrTopicNotFound) {
+		return 0, err
+	}
+	return s.node.Internals().Topics.Internals().DeleteGrace(ctx)
 }
 
 // archiveOf returns the archive's state, if a point may have a topic.

@@ -144,18 +144,19 @@ func (s *Server) compactTopic(ctx context.Context, in topicRef) (none, error) {
 
 type deleteTopicIn struct {
 	topicRef
-	Grace *time.Duration `param:"grace" help:"<duration> for which it can be undeleted, such as 7d (default: the node's setting)"`
+	Grace *time.Duration `param:"grace" help:"<duration> for which it can be undeleted, such as 7d (default: the node's setting, or else the members')"`
 }
 
 func (s *Server) deleteTopic(ctx context.Context, in deleteTopicIn) (none, error) {
-	var opts []stele.DeleteOption
-	if in.Grace != nil {
-		opts = append(opts, stele.WithGrace(*in.Grace))
+	grace, err := s.graceOf(ctx, in)
+	if err != nil {
+		return none{}, err
 	}
-	if s.graceOf(in) == 0 {
+
+	if grace == 0 {
 		defer s.undoFromArchive(ctx, effectOf(ctx), in.Topic)()
 	}
-	return none{}, s.node.DeleteTopic(ctx, in.Topic, opts...)
+	return none{}, s.node.DeleteTopic(ctx, in.Topic, stele.WithGrace(grace))
 }
 
 func (s *Server) undeleteTopic(ctx context.Context, in topicRef) (api.UndeleteAnswer, error) {
