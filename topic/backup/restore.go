@@ -32,6 +32,10 @@ type RestoreConfig struct {
 	// Rename maps names in the backup to the names to create. It also applies to
 	// attachments, to the dead-letter topics of queues and to scheduled records. The topic of a
 	// state machine or store must keep its prefix, such as "_stele.kv.", and no other may get one.
+	//
+	// While the original of a renamed topic exists, the copy must not repeat its deliveries. Restore
+	// returns a *stele.InvalidError, after loading, unless a scheduler's destinations are renamed too. The
+	// same holds for the dead-letter topic of a queue that had undelivered dead letters at the backup.
 	Rename map[string]string
 	// Replicas, if not zero, replaces the number of replicas of every topic.
 	Replicas uint32
@@ -192,6 +196,7 @@ func (r *restore) fill(ctx context.Context, archives []io.Reader) error {
 
 	steps := []func(context.Context) error{
 		r.finishPartitions,
+		r.checkCopies,
 		r.restoreClocks,
 		r.restoreSettings,
 		r.restoreUndelivered,

@@ -404,3 +404,37 @@ func TestUndeliveredIngressStaysOutside(t *testing.T) {
 		require.Equal(t, []int{0}, target.values("log"))
 	})
 }
+
+func TestACopyOfAQueueRepeatsNoDeadLetter(t *testing.T) {
+	withSites(t, 1, 1, func(t *testing.T, s, other *site) {
+		copyAs := func(name string) RestoreConfig {
+			return RestoreConfig{Topics: []string{"jobs"}, Rename: map[string]string{"jobs": name}}
+		}
+		s.create("jobs", stele.TopicConfig{})
+		s.create("dead", stele.TopicConfig{})
+		q := s.queue("jobs", stele.QueueConfig{DeadLetter: "dead"})
+		s.write("jobs", 0, numbers(0, 1)...)
+		calm, _ := s.backup("")
+
+		// The letter waits in the queue while its topic is away.
+		require.NoError(t, s.node().DeleteTopic(s.ctx, "dead", stele.WithGrace(time.Hour)))
+		require.NoError(t, q.Reject(s.ctx, s.receive(q, 1)...))
+		archive, _ := s.backup("")
+		s.ok(s.node().UndeleteTopic(s.ctx, "dead"))
+		s.until("the dead letter arrives", func() bool { return s.queueStatus(q).DeadLettered == 1 })
+
+		require.ErrorAs(t, s.restore(copyAs("copy"), archive), new(*stele.InvalidError))
+
+		require.NoError(t, s.restore(copyAs("calm"), calm))
+		plain := copyAs("plain")
+		plain.NoQueues = true
+		require.NoError(t, s.restore(plain, archive))
+		time.Sleep(time.Minute)
+		require.Equal(t, []int{0}, s.values("dead"))
+
+		// Without the original, only the copy can deliver the letter.
+		other.create("dead", stele.TopicConfig{})
+		require.NoError(t, other.restore(copyAs("copy"), archive))
+		other.until("the dead letter arrives", func() bool { return len(other.values("dead")) == 1 })
+	})
+}

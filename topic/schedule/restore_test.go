@@ -2,12 +2,14 @@ package schedule_test
 
 import (
 	"bytes"
+	"fmt"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/backup"
@@ -117,4 +119,103 @@ func TestASchedulerAndItsTopicsMayBeRestoredApart(t *testing.T) {
 			require.Len(f, other.read(other.Node(0), "out"), 3)
 		}
 	})
+}
+
+// copyOf returns a configuration that restores only the given topics, with ".copy" after their names.
+func copyOf(topics ...string) backup.RestoreConfig {
+	cfg := backup.RestoreConfig{Topics: topics, Rename: map[string]string{}}
+	for _, name := range topics {
+		cfg.Rename[name] = name + ".copy"
+	}
+	return cfg
+}
+
+func (f fixture) refusesCopy(archive []byte, cfg backup.RestoreConfig, destination string) {
+	f.Helper()
+	before := f.Current().Topics()
+	_, err := backup.Restore(f.ctx, f.Current(), cfg, bytes.NewReader(archive))
+	require.ErrorAs(f, err, new(*stele.InvalidError))
+	require.ErrorContains(f, err, fmt.Sprintf("deliver to %q", destination))
+	require.Len(f, f.Current().Topics(), len(before))
+}
+
+func TestACopyOfASchedulerDeliversToNoLiveTopic(t *testing.T) {
+	withCluster(t, 1, func(f fixture) {
+		s := f.open(f.Node(0), "s")
+		for _, name := range []string{"out", "also", "unrelated"} {
+			f.create(name, stele.TopicConfig{})
+		}
+		due := time.Now().Add(10 * time.Second)
+		require.NoError(f, s.Add(f.ctx, append(items("out", 3, due, 0), items("also", 2, due, 0)...)...))
+		archive, _ := f.backup(backup.Config{})
+		alone, _ := f.backup(backup.Config{Topics: []string{s.Topic()}})
+		f.await(s, drained)
+
+		f.refusesCopy(archive, copyOf(s.Topic()), "also")
+		f.refusesCopy(alone, copyOf(s.Topic()), "also")
+		f.refusesCopy(archive, copyOf(s.Topic(), "unrelated"), "also")
+		f.refusesCopy(archive, copyOf(s.Topic(), "also"), "out")
+
+		// A topic that is restored under its own name takes the place of the deleted one, also for the original.
+		f.delete("out")
+		inPlace := copyOf(s.Topic(), "also")
+		inPlace.Topics = append(inPlace.Topics, "out")
+		f.refusesCopy(archive, inPlace, "out")
+		f.restore(archive, backup.RestoreConfig{Topics: []string{"out"}})
+		f.refusesCopy(archive, copyOf(s.Topic(), "also"), "out")
+
+		f.restore(archive, copyOf(s.Topic(), "out", "also"))
+		require.Equal(f, schedule.Status{Delivered: 5}, f.await(f.open(f.Node(0), "s.copy"), drained))
+		require.Len(f, f.Read("out.copy"), 3)
+		require.Len(f, f.Read("also.copy"), 2)
+		require.Len(f, f.Read("also"), 2)
+	})
+}
+
+func TestTheDestinationsOfACopyAreFoundInItsSnapshot(t *testing.T) {
+	withCluster(t, 1, func(f fixture) {
+		f.create("out", stele.TopicConfig{})
+		f.create("busy", stele.TopicConfig{})
+		s := f.open(f.Node(0), "s")
+		require.NoError(f, s.Add(f.ctx, schedule.Item{ID: "yearly", Topic: "out", Repeat: "@yearly"}))
+
+		large := schedule.Item{ID: "large", Topic: "busy", At: time.Now().Add(time.Hour), Record: feature.Padded("x", 500<<10)}
+		f.Until("the first command is trimmed", func() bool {
+			require.NoError(f, s.Add(f.ctx, large))
+			ranges, err := f.Current().Offsets(f.ctx, s.Topic())
+			require.NoError(f, err)
+			return ranges[0].Start > 0
+		})
+		archive, _ := f.backup(backup.Config{})
+
+		f.refusesCopy(archive, copyOf(s.Topic(), "busy"), "out")
+		f.restore(archive, copyOf(s.Topic(), "busy", "out"))
+	})
+}
+
+func TestASchedulerThatIsGoneMayReturnUnderAnotherName(t *testing.T) {
+	for name, remove := range map[string]func(f fixture, topic string){
+		"deleted": fixture.delete,
+		"in its grace period": func(f fixture, topic string) {
+			require.NoError(f, f.Current().DeleteTopic(f.ctx, topic, stele.WithGrace(time.Hour)))
+		},
+		"created again": func(f fixture, topic string) {
+			f.delete(topic)
+			f.open(f.Node(0), "s")
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, 1, func(f fixture) {
+				f.create("out", stele.TopicConfig{})
+				s := f.open(f.Node(0), "s")
+				require.NoError(f, s.Add(f.ctx, items("out", 3, time.Now().Add(10*time.Second), 0)...))
+				archive, _ := f.backup(backup.Config{})
+				remove(f, s.Topic())
+
+				f.restore(archive, copyOf(s.Topic()))
+				require.Equal(f, schedule.Status{Delivered: 3}, f.await(f.open(f.Node(0), "s.copy"), drained))
+				require.Len(f, f.Read("out"), 3)
+			})
+		})
+	}
 }

@@ -91,11 +91,9 @@ func (db *DB) Restore(from io.Reader) error {
 		return err
 	}
 
-	r := bufio.NewReader(from)
-	if version, err := r.ReadByte(); err != nil {
+	r, err := openSnapshot(from)
+	if err != nil {
 		return err
-	} else if version != snapshotVersion {
-		return fmt.Errorf("%w: version %d", errMalformed, version)
 	}
 
 	var key, value []byte
@@ -127,6 +125,30 @@ func (db *DB) Restore(from io.Reader) error {
 		}
 	}
 	return nil
+}
+
+// SnapshotKeys calls yield with the keys of a snapshot, in order, until that returns false. A key is valid only
+// during the call.
+func SnapshotKeys(from io.Reader, yield func(key []byte) bool) error {
+	r, err := openSnapshot(from)
+	var key, value []byte
+	for err == nil {
+		if key, err = readField(r, key); err != nil || len(key) == 0 || !yield(key) {
+			break
+		}
+		value, err = readField(r, value)
+	}
+	return err
+}
+
+// openSnapshot checks the version of a snapshot, and returns a reader of its fields.
+func openSnapshot(from io.Reader) (*bufio.Reader, error) {
+	r := bufio.NewReader(from)
+	version, err := r.ReadByte()
+	if err == nil && version != snapshotVersion {
+		err = fmt.Errorf("%w: version %d", errMalformed, version)
+	}
+	return r, err
 }
 
 // readField reads a key or value into the memory of buf.
