@@ -82,11 +82,6 @@ func setup(ctx context.Context, s *service.Service) error {
 		SkipRedriven: true,
 	}, sh.indexOrder)
 
-	// RepeatWith would create the topic of its failed runs without a limit.
-	_, err = s.Node.CreateTopic(ctx, "recurring-failed", stele.TopicConfig{Retention: month.Retention})
-	if err != nil && !errors.Is(err, stele.ErrTopicExists) {
-		return err
-	}
 	s.RepeatWith("report", "0 2 * * *", service.RepeatConfig{
 		Timeout:    2 * time.Hour,
 		NoOverlap:  true,

@@ -2,6 +2,7 @@ package service
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"iter"
 	"slices"
@@ -42,8 +43,9 @@ type RepeatConfig struct {
 //
 // Each occurrence becomes one job of the queue name in the topic "recurring.NAME", with one worker on
 // each node, as by Work. So it is handled at least once, and may overlap with an earlier one. A job
-// that fails 20 times, over 6 to 8 hours, goes to the topic "recurring-failed". The rule is the item
-// name of the scheduler "recurring". It lasts until it is canceled there, and each start adds it again.
+// that fails 20 times, over 6 to 8 hours, goes to the topic "recurring-failed". That topic is created with a
+// retention of 30 days, and keeps its settings if it exists. The rule is the item name of the scheduler
+// "recurring". It lasts until it is canceled there, and each start adds it again.
 // If the queue is deleted, the next start creates it without the occurrences up to then.
 //
 // name has 1 to 128 of A-Z a-z 0-9 . _ -. An invalid argument makes setup fail with a
@@ -122,10 +124,11 @@ func (r *repeater) check() error {
 // declare creates the job's queue and its schedule.
 func (r *repeater) declare(ctx context.Context) (*stele.Queue, *schedule.Scheduler, error) {
 	node := r.service.Node
-	for _, topic := range []string{r.job.Failed(), r.job.Topic()} {
-		if _, err := node.EnsureTopic(ctx, topic, stele.TopicConfig{Partitions: 1}); err != nil {
-			return nil, nil, err
-		}
+	if err := r.createFailed(ctx); err != nil {
+		return nil, nil, err
+	}
+	if _, err := node.EnsureTopic(ctx, r.job.Topic(), stele.TopicConfig{Partitions: 1}); err != nil {
+		return nil, nil, err
 	}
 
 	cfg := stele.QueueConfig{
@@ -146,6 +149,28 @@ func (r *repeater) declare(ctx context.Context) (*stele.Queue, *schedule.Schedul
 		return nil, nil, err
 	}
 	return q, scheduler, scheduler.Add(ctx, schedule.Item{ID: r.job.Name, Topic: r.job.Topic(), Repeat: r.rule})
+}
+
+// keepFailed is the retention of a new topic of failed runs.
+const keepFailed = 30 * 24 * time.Hour
+
+// createFailed creates the topic of the failed runs, unless it exists. It is not declared with EnsureTopic, which
+// would lengthen a retention that the program has declared, or list it as a problem.
+func (r *repeater) createFailed(ctx context.Context) error {
+	node := r.service.Node
+	_, err := node.CreateTopic(ctx, r.job.Failed(), stele.TopicConfig{Retention: stele.Retention{Age: keepFailed}})
+	if !errors.Is(err, stele.ErrTopicExists) && !permit.IsDenial(err) {
+		return err
+	}
+
+	switch t, lookup := node.DescribeTopic(ctx, r.job.Failed()); {
+	case errors.Is(lookup, stele.ErrTopicNotFound): // a restore has the name, or the user may not create it
+		return err
+	case lookup == nil && t.State != stele.TopicActive:
+		return t.Refusal()
+	default:
+		return lookup
+	}
 }
 
 func (r *repeater) probe(ctx context.Context) error {

@@ -99,3 +99,43 @@ func TestRepeatIsDeclaredInARestoredScheduler(t *testing.T) {
 		require.NoError(f, s.Stop(f.Ctx))
 	})
 }
+
+func startReport(f *feature.Fixture) {
+	s := mustStart(f, Config{}, func(s *Service) {
+		s.Repeat("report", "@daily", func(context.Context, time.Time) error { return nil })
+	})
+	time.Sleep(time.Minute)
+	problems, err := f.Current().Problems(f.Ctx)
+	require.NoError(f, err)
+	require.Empty(f, problems)
+	require.NoError(f, s.Stop(f.Ctx))
+}
+
+func retentionOfFailedRuns(f *feature.Fixture) stele.Retention {
+	t, err := f.Current().DescribeTopic(f.Ctx, "recurring-failed")
+	require.NoError(f, err)
+	return t.Config.Retention
+}
+
+func TestFailedRunsAreKeptForAMonth(t *testing.T) {
+	feature.Run(t, 1, func(f *feature.Fixture) {
+		month := stele.Retention{Age: 30 * 24 * time.Hour}
+		startReport(f)
+		require.Equal(f, month, retentionOfFailedRuns(f))
+
+		// This is what a node of release 0.12.0 declares when it restarts during an upgrade.
+		f.OK(f.Current().EnsureTopic(f.Ctx, "recurring-failed", stele.TopicConfig{Partitions: 1}))
+		startReport(f)
+		require.Equal(f, month, retentionOfFailedRuns(f))
+	})
+}
+
+func TestAChosenRetentionOfFailedRunsStays(t *testing.T) {
+	for _, chosen := range []stele.Retention{{}, {Age: time.Hour}, {Age: 365 * 24 * time.Hour}} {
+		feature.Run(t, 1, func(f *feature.Fixture) {
+			f.OK(f.Current().EnsureTopic(f.Ctx, "recurring-failed", stele.TopicConfig{Retention: chosen}))
+			startReport(f)
+			require.Equal(f, chosen, retentionOfFailedRuns(f))
+		})
+	}
+}
