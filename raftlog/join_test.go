@@ -138,3 +138,23 @@ func TestAStoreOpensWithoutTheDirectoryOfADetachedReplica(t *testing.T) {
 		require.Equal(t, []string{"kept", "later"}, c.settle(1))
 	})
 }
+
+func TestAStateMachineDoesNotSilentlyRestartEmpty(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		c := startJoinCluster(t, raftlog.Begin{Index: 1, Term: 1})
+		c.mustPropose(2, "a=1")
+		n := c.nodes[0]
+		require.NoError(t, n.host.CloseGroup(t.Context(), 1))
+
+		c.dicts[n] = &dictionary{values: map[string]string{}}
+		options := raftlog.GroupOptions{Group: 2, Replica: 1, Machine: c.dicts[n]}
+		_, err := n.host.OpenGroup(options)
+		require.ErrorIs(t, err, raftlog.ErrRefused)
+		require.ErrorContains(t, err, "LogIsState")
+
+		options.State = &raftlog.AppliedState{}
+		_, err = n.host.OpenGroup(options)
+		require.NoError(t, err)
+		c.awaitValue(n, "a", "1")
+	})
+}

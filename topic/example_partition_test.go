@@ -45,7 +45,8 @@ func ExampleNewPartition() {
 			Dir: storage.ReplicaDir(topicDir, 0, 1), Index: 1, Term: 1,
 			Conf: raftlog.ConfState{Voters: []raftlog.ReplicaID{1}},
 		},
-		Machine: partition,
+		Machine:    partition,
+		LogIsState: true,
 		OnStatus: func(s raftlog.Status) {
 			partition.Wake() // wake blocked readers
 			if s.Role == raftlog.RoleLeaderActive {

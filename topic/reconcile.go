@@ -352,6 +352,7 @@ func (rc *reconciler) open(a metastore.NodeAssignment, dir string) error {
 		Essential: partition.IsEssential,
 		Prewrite:  func(e []byte) bool { return batch.KeepsSegment(e) && rc.m.cfg.Meta.ClusterVersion() >= since.Prewrite },
 
+		LogIsState:  true,
 		LazyCommits: true, // readers wait through Partition.Changed
 	})
 	if err != nil {

@@ -191,7 +191,7 @@ func (rc *reconciler) replay(ctx context.Context, id storage.ReplicaID, h heldRe
 	if err := rc.m.cfg.Host.CloseGroup(ctx, id); err != nil { // an earlier attempt may have left it open
 		return err
 	}
-	g, err := rc.m.cfg.Host.OpenGroup(raftlog.GroupOptions{Group: h.group, Replica: id, Machine: part})
+	g, err := rc.m.cfg.Host.OpenGroup(raftlog.GroupOptions{Group: h.group, Replica: id, Machine: part, LogIsState: true})
 	if errors.Is(err, raftlog.ErrUnknownReplica) {
 		return nil
 	} else if err != nil {
