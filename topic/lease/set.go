@@ -50,8 +50,8 @@ var (
 )
 
 // A Token identifies one tenure of a lease. It is positive, fits an int64, and is greater
-// than all earlier tokens of its set, also after a forced recovery. After a restore, or if the
-// set was deleted, see [Set.Advance].
+// than all earlier tokens of its set, also after a forced recovery or a restore. See [Set.Advance]
+// for the exceptions.
 type Token uint64
 
 // Config configures [Open]. The zero value is valid.
@@ -195,8 +195,9 @@ func (s *Set) Break(ctx context.Context, name string, opts BreakOptions) (Holder
 }
 
 // Advance makes the tokens of later acquisitions greater than past, which is at most 1<<62.
-// It can be repeated. After restoring or re-creating a set, call it with the highest token that
-// anything has seen, before the first acquisition.
+// It can be repeated. Tokens can be reused if the set was created again, if one backup was restored
+// twice, or if the backup is from before a forced recovery or another restore. Then call Advance with the
+// highest token that anything has seen, before the first acquisition.
 func (s *Set) Advance(ctx context.Context, past Token) error {
 	if past > leasestate.MaxToken {
 		return invalid.Field("past", past, "at most 1<<62")
