@@ -14,7 +14,7 @@ import (
 
 const (
 	// A receipt stands for at least receiptBytes of one frame, which took at least receiptEvery to arrive.
-	receiptEvery = 100 * time.Millisecond
+	receiptEvery = netaddr.ProgressEvery
 	receiptBytes = 2 << 10
 	// overtakenAfter is how much later than a call another must begin, for its response to show that the
 	// first call does not wait for the link. It leaves the peer time to serve the first call.
@@ -108,8 +108,11 @@ func (l *link) reportProgress(answered uint64, rate int) {
 	for _, c := range calls {
 		overtaken := latest.Sub(c.began) >= overtakenAfter
 		if c.id == answered || !overtaken {
-			large := c.id == answered || c.large || l.bulk
-			netaddr.NoteProgress(c.ctx, netaddr.Progress{BytesPerSecond: rate, Large: large})
+			netaddr.NoteProgress(c.ctx, netaddr.Progress{
+				BytesPerSecond: rate,
+				Large:          c.id == answered || c.large || l.bulk,
+				Own:            c.id == answered,
+			})
 		}
 	}
 }

@@ -2,6 +2,8 @@ package netaddr
 
 import (
 	"context"
+	"iter"
+	"sync/atomic"
 	"time"
 )
 
@@ -17,7 +19,12 @@ type Progress struct {
 	// Large says that the call's own request is large, or that its response may be. Any other call is cheap to send
 	// to another node instead.
 	Large bool
+	// Own says that the frame is the call's response.
+	Own bool
 }
+
+// ProgressEvery is the shortest time between two reports about a frame. A frame that arrives sooner has none.
+const ProgressEvery = 100 * time.Millisecond
 
 // trickleRate is 100 kbit/s, in bytes per second.
 const trickleRate = 12_500
@@ -43,13 +50,18 @@ func listenerValue(l listener, key any) any {
 
 // NoteProgress reports the progress of a call to ctx and to the contexts from which it derives.
 func NoteProgress(ctx context.Context, p Progress) {
-	for {
-		l, ok := ctx.Value(listenerKey{}).(listener)
-		if !ok {
-			return
-		}
+	for l := range listeners(ctx) {
 		l.note(p)
-		ctx = l.parent()
+	}
+}
+
+// listeners yields the listeners among ctx and the contexts from which it derives.
+func listeners(ctx context.Context) iter.Seq[listener] {
+	return func(yield func(listener) bool) {
+		l, ok := ctx.Value(listenerKey{}).(listener)
+		for ok && yield(l) {
+			l, ok = l.parent().Value(listenerKey{}).(listener)
+		}
 	}
 }
 
@@ -67,7 +79,8 @@ func (o *observer) parent() context.Context { return o.Context }
 func (o *observer) Value(key any) any       { return listenerValue(o, key) }
 
 // CancelStalled is like clock.CancelAfter, but d starts over whenever a call with the context makes progress. Use it
-// for a timeout that is meant to detect a failure, around calls that may be large.
+// for a timeout that is meant to detect a failure, around calls that may be large. If the calls are retried, report
+// each failure with NoteFailure.
 func CancelStalled(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
 	return cancelStalled(ctx, d, false)
 }
@@ -97,11 +110,28 @@ type stallTimer struct {
 	timer     *time.Timer
 	timeout   time.Duration
 	onlyLarge bool
+
+	moved  atomic.Bool  // there was progress since the last failure
+	wasted atomic.Int32 // attempts that made progress and then failed
 }
 
 func (s *stallTimer) note(p Progress) {
-	if s.Err() == nil && (p.Large || !s.onlyLarge) {
+	if s.Err() == nil && (p.Large || !s.onlyLarge) && s.wasted.Load() < MaxWastedAttempts {
+		s.moved.Store(true)
 		s.timer.Reset(s.timeout)
+	}
+}
+
+// MaxWastedAttempts is how many attempts of a call may extend its time by their progress, only to fail. That is enough
+// to find a leader that changes meanwhile. Without a bound, a call that is refused after each upload would never end.
+const MaxWastedAttempts = 3
+
+// NoteFailure reports a failed attempt to the contexts of CancelStalled from which ctx derives.
+func NoteFailure(ctx context.Context) {
+	for l := range listeners(ctx) {
+		if s, ok := l.(*stallTimer); ok && s.moved.Swap(false) {
+			s.wasted.Add(1)
+		}
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/ext"
@@ -63,6 +64,7 @@ func (r Retrier) Do(ctx context.Context, attempt func() error) error {
 			return nil
 		}
 
+		netaddr.NoteFailure(ctx)
 		if IsUnknown(err) {
 			mark = raftlog.Unknown
 			doubt = true
