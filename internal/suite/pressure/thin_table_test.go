@@ -204,15 +204,7 @@ func TestAMemberDeliversAnAcceptedRecordOverAThinLinkOnce(t *testing.T) {
 
 func TestALargeDeadLetterIsRedrivenOverAThinLink(t *testing.T) {
 	onCluster(t, client, func(c *cluster) {
-		const size = 500 << 10
-		c.Create("failed", stele.TopicConfig{Partitions: 1})
-		q, err := c.Current().CreateQueue(c.Ctx, orders, "jobs", stele.QueueConfig{DeadLetter: "failed"})
-		require.NoError(c, err)
-		c.writeAtMember(stele.Record{Value: noise(size)})
-		messages, err := q.Receive(c.Ctx, 1)
-		require.NoError(c, err)
-		require.NoError(c, q.Reject(c.Ctx, messages...))
-		c.Until("the letter is stored", func() bool { return len(c.Read("failed")) == 1 })
+		q := c.queueWithDeadLetter(stele.Record{Value: noise(500 << 10)})
 
 		// The client downloads the letter, and uploads it again.
 		c.network.SetLink(client, thin(256))

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
@@ -174,7 +175,9 @@ func (q *queue) settleLocked(out []completion) []completion {
 	if q.queueKind == writeQueue {
 		out = q.giveUpMessagesLocked(out)
 	}
-	return q.expireLocked(q.dropWithdrawnLocked(out))
+	out = q.dropWithdrawnLocked(out)
+	q.excuseUploadLocked()
+	return q.expireLocked(out)
 }
 
 // renumberLocked makes all pending batches get new sequence numbers, from next.
@@ -220,13 +223,25 @@ func (q *queue) advancedSinceLocked(t time.Time) bool {
 	return q.mu.advanced.After(t) || (errors.Is(q.mu.last, raftlog.ErrOverloaded) && q.p.advanced.Load() > t.UnixNano())
 }
 
-// noteUploadLocked keeps the calls from expiring if a batch has crossed a slow link only to fail with err. They have
-// spent that time on the link, and have not waited for a leader. From the second failure in a row that names no
-// leader, the time counts, or the calls of a partition that has none would never end.
+// noteUploadLocked notes that a batch has crossed a slow link only to fail with err. It ignores the second failure in a
+// row that names no leader, so that the calls of a partition that has none end soon.
 func (q *queue) noteUploadLocked(b *pendingBatch, err error) {
 	hopeful := q.mu.last == nil || namesLeader(q.mu.last) || namesLeader(err)
-	if hopeful && b.flight.moved.After(q.mu.advanced) {
-		q.mu.advanced = b.flight.moved
+	if hopeful && b.flight.moved.After(q.mu.uploaded) {
+		q.mu.uploaded = b.flight.moved
+	}
+}
+
+// excuseUploadLocked keeps the calls from expiring after a failed upload. They have spent that time on the link, and have
+// not waited for a leader. It does so only a few times, because followers keep naming a leader that refuses every batch,
+// as one with a full disk does. The oldest batch has the count, or new batches would keep its calls waiting.
+func (q *queue) excuseUploadLocked() {
+	if len(q.mu.batches) == 0 || !q.mu.uploaded.After(q.mu.advanced) {
+		return
+	}
+	if oldest := q.mu.batches[0]; oldest.excused < netaddr.MaxWastedAttempts {
+		oldest.excused++
+		q.mu.advanced = q.mu.uploaded
 	}
 }
 
