@@ -24,6 +24,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/producer/forward"
 	"github.com/stelelog/stele/topic/internal/producer/route"
 	"github.com/stelelog/stele/topic/internal/request"
+	"github.com/stelelog/stele/topic/internal/request/crawl"
 	"github.com/stelelog/stele/topic/internal/send"
 	"github.com/stelelog/stele/topic/internal/trace"
 	"github.com/stelelog/stele/topic/internal/upkeep/gc"
@@ -54,6 +55,7 @@ import (
 //	log repair    reconciler          repairs a log that is too corrupt to open
 //	bootstrap     reconciler          copies a log to this node
 //	restore       RestoreQuarantined  copies up to eight partitions at a time
+//	trial         a reader            looks for a faster replica while a response crawls
 //	forward       a producer          sends one request to another node
 //	leader watch  a producer          cancels that request if the leader changes
 //	recovery      a producer          resends a partition's batches after a failure
@@ -68,6 +70,7 @@ type Manager struct {
 	builders   batch.Builders
 	buffers    local.Buffers
 	routes     route.Cache
+	crawls     crawl.Nodes
 	ext        extServers
 	opened     notify.Signal // replicas or failures changed
 	needsPass  notify.Signal // an open replica failed or needs a log copy, or a copy or repair ended

@@ -208,7 +208,7 @@ func (r *Reader) fetchFrom(ctx context.Context, req partition.FetchRequest, wait
 	}
 
 	sent := time.Now()
-	f, err := r.m.fetchAt(ctx, node, r.address, req, wait, extra, flow)
+	f, err := r.fetchPreferring(ctx, node, req, wait, extra, flow)
 	if err != nil {
 		r.timedOut = r.timedOut || time.Since(sent) >= r.m.cfg.CallTimeout
 		r.remoteIndex++ // try another node next time
@@ -222,17 +222,22 @@ func (r *Reader) fetchFrom(ctx context.Context, req partition.FetchRequest, wait
 	if len(f.Data) > 0 {
 		r.m.stats.fetchedRemote.Add(1)
 	}
-	return f, nil
+	return f.Fetched, nil
 }
 
 // remoteNode returns the node to try, or 0 if no other node holds the partition.
 func (r *Reader) remoteNode() storage.NodeID {
-	place := r.m.current(r.address, r.place)
-	nodes := route.ReadOrder(place, r.m.cfg.Node, r.m.leaderOf(r.address, place).node, r.m.cfg.Meta.Member)
+	nodes := r.remoteNodes()
 	if len(nodes) == 0 {
 		return 0
 	}
 	return nodes[r.remoteIndex%len(nodes)]
+}
+
+// remoteNodes returns the other nodes that hold the partition, in the order in which to try them.
+func (r *Reader) remoteNodes() []storage.NodeID {
+	place := r.m.current(r.address, r.place)
+	return route.ReadOrder(place, r.m.cfg.Node, r.m.leaderOf(r.address, place).node, r.m.cfg.Meta.Member)
 }
 
 // skipDownNodes advances past the nodes that the metadata lists as down. A call to one of
