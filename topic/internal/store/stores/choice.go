@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/request/crawl"
 )
 
 // One rule chooses the replica that serves a call. The replicas are asked in turn, each when the one
@@ -58,6 +59,7 @@ type choice struct {
 	checking  atomic.Bool               // see checkLocal
 	contested atomic.Pointer[time.Time] // when contestDue last reported true
 	slow      atomic.Bool               // all replicas have taken seconds for one response since then
+	trials    crawl.Schedule            // see isOutrun
 }
 
 // contestDue reports true once per contestInterval.
@@ -77,12 +79,29 @@ func (c *choice) contestDue() bool {
 }
 
 // isOwnLinkSlow is called while a response arrives slowly. askedAll is when its call asked the last replica, or nil.
-// The result stays true until the next contest.
+// The result stays true until the next contest, or until a trial refutes it.
 func (c *choice) isOwnLinkSlow(askedAll *time.Time) bool {
 	if askedAll != nil && time.Since(*askedAll) > firstAttempt {
 		c.slow.Store(true)
 	}
 	return c.slow.Load()
+}
+
+// isOutrun reports whether a rival sends a response much faster than rate, in bytes per second. The slow link is then not
+// the node's own any more. The caller must have begun a trial, which this ends.
+func (h *Handle) isOutrun(ctx context.Context, rate int, rivals []storage.NodeID, q request, timeout time.Duration) bool {
+	faster := slices.IndexFunc(rivals, func(rival storage.NodeID) bool {
+		return rival != h.service.env.Node && crawl.Outruns(ctx, rate, func(ctx context.Context) (int, error) {
+			response, err := h.attempt(ctx, rival, q, SizeSmall, false, timeout) // it has a connection to itself
+			return len(response), err
+		})
+	})
+
+	if faster >= 0 {
+		h.choice.slow.Store(false)
+	}
+	h.choice.trials.End(faster >= 0, time.Now())
+	return faster >= 0
 }
 
 // prefer notes that winner has responded while other replicas were silent. previous was the winner

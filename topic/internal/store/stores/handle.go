@@ -18,6 +18,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/clustertime"
 	"github.com/stelelog/stele/topic/internal/ext"
 	calls "github.com/stelelog/stele/topic/internal/request"
+	"github.com/stelelog/stele/topic/internal/request/crawl"
 	"github.com/stelelog/stele/topic/internal/store/rsm"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
@@ -249,9 +250,24 @@ func (h *Handle) tryEach(ctx context.Context, nodes []storage.NodeID, s *search)
 	timer := time.NewTimer(timeout)
 	defer timer.Stop()
 	var askedAll atomic.Pointer[time.Time]
+	var unasked atomic.Pointer[[]storage.NodeID]
+	var meter crawl.Meter
+	trials := attempts // their progress must not count as that of the response
 	attempts = netaddr.OnProgress(attempts, func(p netaddr.Progress) {
-		if p.Large && h.choice.isOwnLinkSlow(askedAll.Load()) {
-			timer.Reset(extra + arrivingLeads*firstLead)
+		if !p.Large || !h.choice.isOwnLinkSlow(askedAll.Load()) {
+			return
+		}
+		timer.Reset(extra + arrivingLeads*firstLead)
+
+		// The link may have recovered since, and the replica be the slow one.
+		rate, elapsed := meter.Add(p, time.Now())
+		rivals := *unasked.Load()
+		if p.Own && elapsed >= maxHeadStart && len(rivals) > 0 && h.choice.trials.Begin(rate, time.Now()) {
+			h.service.host.Go(func() {
+				if h.isOutrun(trials, rate, rivals, q, timeout) {
+					timer.Reset(0)
+				}
+			})
 		}
 	})
 
@@ -262,6 +278,7 @@ func (h *Handle) tryEach(ctx context.Context, nodes []storage.NodeID, s *search)
 		if asked < len(nodes) {
 			node := nodes[asked]
 			asked++
+			unasked.Store(new(slices.Clone(nodes[asked:])))
 			if asked == len(nodes) {
 				askedAll.Store(new(time.Now()))
 			}
@@ -307,6 +324,9 @@ func (h *Handle) tryEach(ctx context.Context, nodes []storage.NodeID, s *search)
 		switch {
 		case o.node != 0 && o.err == nil:
 			h.choice.prefer(s.winner, o.node, silent, env.Node)
+			if o.node != env.Node {
+				h.choice.trials.NoteResponse(len(o.response), time.Since(began))
+			}
 			if budgeted {
 				beaten := silent[:slices.Index(silent, o.node)]
 				h.hedges.noteResponse(o.node, beaten, firstLead, time.Since(began), time.Now())
