@@ -15,13 +15,26 @@ const (
 
 // A speedSample is the last measurement of the link to a node.
 type speedSample struct {
-	tick   int // of the last probe, which its acknowledgement repeats
-	sentAt time.Time
-	took   time.Duration // the round trip of the last probe that was acknowledged, or 0
+	tick         int // of the last probe, which its acknowledgement repeats
+	sentAt       time.Time
+	took         time.Duration // the round trip of the last probe that was acknowledged, or 0
+	acknowledged bool          // any probe is
+	open         bool          // the last probe is not acknowledged yet
 }
 
-// sampleLinks sends a timed probe to the voters of g. All groups share one per node and stall period.
-func (l *loop) sampleLinks(g *Group) {
+// atLeast returns the least time that a probe takes, which is 0 without a sample.
+func (s speedSample) atLeast() time.Duration {
+	if s.open {
+		return max(s.took, time.Since(s.sentAt))
+	}
+	return s.took
+}
+
+// within reports whether a probe is known to take at most d.
+func (s speedSample) within(d time.Duration) bool { return s.acknowledged && s.atLeast() <= d }
+
+// sampleLinks sends a timed probe to the wanted voters of g. All groups share one per node and stall period.
+func (l *loop) sampleLinks(g *Group, wanted func(ReplicaID) bool) {
 	period := l.h.cfg.stallPeriod()
 	for node, s := range l.speeds {
 		if l.ticks-s.tick > 2*period {
@@ -33,12 +46,13 @@ func (l *loop) sampleLinks(g *Group) {
 	for _, p := range *g.peers.Load() {
 		s, sampled := l.speeds[p.node]
 		recent := sampled && l.ticks-s.tick < period
-		if recent || !votes(core.conf, p.replica) || !core.receptive(p.replica) {
+		if recent || !votes(core.conf, p.replica) || !wanted(p.replica) {
 			continue
 		}
 
 		s.tick = l.ticks
 		s.sentAt = time.Now()
+		s.open = true
 		l.speeds[p.node] = s
 		l.sendProbe(g, p.replica, Index(s.tick), sampleBytes)
 	}
@@ -48,6 +62,8 @@ func (l *loop) sampleLinks(g *Group) {
 func (l *loop) noteSample(node NodeID, tick int) {
 	if s, ok := l.speeds[node]; ok && s.tick == tick {
 		s.took = time.Since(s.sentAt)
+		s.acknowledged = true
+		s.open = false
 		l.speeds[node] = s
 	}
 }

@@ -30,7 +30,7 @@ const (
 	maxListedStalls = 32
 )
 
-// A ReplicationStall says that entries from a node do not arrive, although its heartbeats do.
+// A ReplicationStall says that entries from a node arrive too slowly or not at all, although its heartbeats do.
 type ReplicationStall struct {
 	From NodeID
 	// To is the node of a follower in Group that gets no entries. Both are 0 if the stall concerns
@@ -66,8 +66,10 @@ func (c *Config) stallPeriod() int {
 
 // Flags in the reject hint of a heartbeat or its response, where raft ignores that field.
 const (
-	hintBusy    = 1 << iota // the follower waits for its disk or its state machine
-	hintSuspect             // the sender's node avoids leadership
+	hintBusy      = 1 << iota // the follower waits for its disk or its state machine
+	hintSuspect               // the sender's node avoids leadership
+	hintLate                  // the leader's commits are late; see crawl.go
+	hintFastLinks             // in response to hintLate: the follower reaches a quorum quickly without the leader
 )
 
 func hasHints(m *pb.Message) bool {
@@ -77,8 +79,7 @@ func hasHints(m *pb.Message) bool {
 // addHints sets the hints of an outgoing heartbeat or response.
 func (l *loop) addHints(g *Group, m *pb.Message) {
 	core := g.loop.core
-	syncing := slices.ContainsFunc(core.pending, func(p pendingAppend) bool { return p.sync })
-	busy := syncing || core.backlog > 0 || l.disk != DiskGood
+	busy := core.syncing() || core.backlog > 0 || l.disk != DiskGood
 
 	var hints uint64
 	if busy && m.GetType() == pb.MsgHeartbeatResp {
@@ -87,9 +88,20 @@ func (l *loop) addHints(g *Group, m *pb.Message) {
 	if core.suspect {
 		hints |= hintSuspect
 	}
+	if m.GetType() == pb.MsgHeartbeat && l.ticks < g.loop.crawlWatch.asksUntil {
+		hints |= hintLate
+	}
+	if g.loop.crawlWatch.fastLinks {
+		hints |= hintFastLinks
+	}
 	if hints != 0 {
 		m.RejectHint = new(hints)
 	}
+}
+
+// syncing reports whether the replica waits for a sync of its journal.
+func (c *Core) syncing() bool {
+	return slices.ContainsFunc(c.pending, func(p pendingAppend) bool { return p.sync })
 }
 
 // receptive reports whether follower r would acknowledge the entries that reached it.
@@ -136,7 +148,7 @@ func (l *loop) resignIfStalled(g *Group) {
 	period := l.h.cfg.stallPeriod()
 	uncommitted := func() int { return entriesSize(core.tail.above(min(core.hard.Commit, core.tail.last()))) }
 	if w.ticks == period/4 && uncommitted() >= sampleBytes {
-		l.sampleLinks(g)
+		l.sampleLinks(g, core.receptive)
 	}
 
 	if w.ticks == period {

@@ -33,6 +33,7 @@ type suspects struct {
 	group     *Group      // in which this node last failed to commit; nil unless it is suspect
 	nextProbe int         // tick
 	reached   []ReplicaID // the voters of group that have acknowledged a probe
+	crawled   bool        // its link was too slow, and no timed probe has shown otherwise
 }
 
 // suspectSelf makes this node suspect, or keeps it so, because it cannot commit in g.
@@ -95,7 +96,13 @@ func (l *loop) probeVoters(g *Group) {
 	if gone || core.quorum(reached) {
 		l.h.cfg.Logger.Info("no longer avoiding leadership")
 		s.group = nil
+		s.crawled = false
 		l.setSuspect(false)
+		return
+	}
+
+	// A large probe crosses a thin link too, and would fill it.
+	if s.crawled = s.crawled && !l.linksHaveRecovered(g); s.crawled {
 		return
 	}
 

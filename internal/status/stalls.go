@@ -20,7 +20,8 @@ func StallProblems(stalls []raftlog.ReplicationStall, members []metastore.Member
 
 	for _, s := range stalls {
 		subject := problem.Subject{Node: name(s.From)}
-		detail := "As a leader, it got no entries to a majority that responded to its heartbeats. It now avoids leadership."
+		detail := "As a leader, its entries reached a majority too slowly or not at all, although its heartbeats arrived. " +
+			"It now avoids leadership."
 		if s.Group != 0 {
 			var log string
 			subject.Topic, log = describeGroup(s.Group, topics)
