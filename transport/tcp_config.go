@@ -67,8 +67,8 @@ type TCPConfig struct {
 	// address, a Unix socket or a network of the host's own.
 	TrustNetwork bool
 	// PeerName, if not nil, returns the name of the node expected at an address, or "" if it is
-	// unknown. Any other node at that address is rejected. It is called when dialing and must
-	// not block.
+	// unknown. Any other node at that address is rejected, except for the probe with which a member
+	// announces its new address. It is called when dialing and must not block.
 	PeerName func(addr string) string
 
 	// Logger receives the transport's logs. By default, warnings and errors go to slog.Default.

@@ -228,7 +228,7 @@ func (t *TCP) handshakeOutbound(ctx context.Context, under net.Conn, to linkTo, 
 	c.lane = to.lane
 	c.dialed = true
 	c.proof.secret = joinSecret
-	if t.cfg.PeerName != nil {
+	if t.cfg.PeerName != nil && !to.anyName {
 		c.expected = t.cfg.PeerName(addr)
 	}
 

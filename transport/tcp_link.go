@@ -21,6 +21,8 @@ type linkTo struct {
 	addr string
 	lane lane
 	bulk bool // the second link for calls; see tcp_bulk.go
+
+	anyName bool // the link serves one call, which need not reach the node of TCPConfig.PeerName
 }
 
 // link is the send queue for one peer and kind of traffic. It survives reconnects, and has a

@@ -13,3 +13,14 @@ func WithRedial(ctx context.Context) context.Context {
 
 // WantsRedial reports whether ctx derives from a result of WithRedial.
 func WantsRedial(ctx context.Context) bool { return ctx.Value(redialKey{}) != nil }
+
+type anyNameKey struct{}
+
+// WithAnyName is like WithRedial, and also lets the call reach a node other than the one expected at its address. That
+// node must still prove that it belongs to the cluster.
+func WithAnyName(ctx context.Context) context.Context {
+	return context.WithValue(WithRedial(ctx), anyNameKey{}, true)
+}
+
+// AllowsAnyName reports whether ctx derives from a result of WithAnyName.
+func AllowsAnyName(ctx context.Context) bool { return ctx.Value(anyNameKey{}) != nil }

@@ -98,6 +98,11 @@ func (n *Network) Probe(ctx context.Context) {
 				}
 			})
 		}
+		if newRound {
+			for _, addr := range n.greetAddrs() {
+				probing.Go(func() { n.greet(ctx, addr) })
+			}
+		}
 		n.sampleDisk()
 		select {
 		case <-ticker.C:
