@@ -153,6 +153,7 @@ type Client struct {
 func NewClient(n *Network, addrs []string) *Client {
 	c := &Client{net: n, addrs: slices.Clone(addrs), errs: make([]error, len(addrs))}
 	rand.Shuffle(len(addrs), func(i, j int) { c.addrs[i], c.addrs[j] = c.addrs[j], c.addrs[i] })
+	n.entrances = c.addrs
 	return c
 }
 

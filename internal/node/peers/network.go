@@ -123,6 +123,7 @@ type Network struct {
 	relay         relay
 	joins         joinPaths
 	entrance      atomic.Pointer[string] // nil unless a client has one
+	entrances     []string               // a client's configured addresses
 	responded     atomic.Bool            // a member has responded since a client last checked
 	limit         atomic.Int64           // see Limit
 	ordered       atomic.Bool            // the transport may deliver small responses behind bulk ones

@@ -103,6 +103,9 @@ func (n *Network) Probe(ctx context.Context) {
 				probing.Go(func() { n.greet(ctx, addr) })
 			}
 		}
+		if newRound && len(n.entrances) > 1 {
+			probing.Go(func() { n.reviewEntrance(ctx) })
+		}
 		n.sampleDisk()
 		select {
 		case <-ticker.C:
