@@ -4,12 +4,12 @@ import (
 	"context"
 	"errors"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/netaddr"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 )
 
 // respond returns a call whose response has a size, and arrives at a rate in bytes per second.
@@ -39,7 +39,7 @@ func TestOnlyAMuchFasterResponseWinsATrial(t *testing.T) {
 		"an error":           {func(context.Context) (int, error) { return 0, errors.New("behind") }, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			virtual.Test(t, func(t *testing.T) {
 				began := time.Now()
 				require.Equal(t, test.wins, Outruns(t.Context(), rate, test.call))
 				require.LessOrEqual(t, time.Since(began), trialTime)
