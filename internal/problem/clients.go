@@ -4,6 +4,8 @@ import (
 	"maps"
 	"slices"
 	"time"
+
+	"github.com/stelelog/stele/internal/quote"
 )
 
 const (
@@ -37,7 +39,7 @@ func (l *List) SetClient(user string, client uint64, reported []Problem) {
 		}
 
 		if user != "" {
-			r.Detail = "reported by user " + quote(user) + ": " + r.Detail
+			r.Detail = "reported by user " + quote.Shell(user) + ": " + r.Detail
 		}
 		p := k.Of(r.Subject, r.Detail)
 		p.Since = r.Since

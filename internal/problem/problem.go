@@ -17,11 +17,12 @@ package problem
 
 import (
 	"cmp"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/stelelog/stele/internal/quote"
 )
 
 // A Kind is one code in the list of problems.
@@ -115,27 +116,23 @@ func (k *Kind) Of(s Subject, detail string) Problem {
 // Fill replaces the placeholders of [Kind] in a text, for a detail that holds a command.
 func (s Subject) Fill(text string) string { return s.placeholders().Replace(text) }
 
+// placeholders makes each name one word of a shell, because operators paste the commands in an advice.
 func (s Subject) placeholders() *strings.Replacer {
 	return strings.NewReplacer(
-		"{node}", quote(s.Node), "{topic}", quote(s.Topic), "{queue}", quote(s.Queue), "{group}", quote(s.Group), "{worker}", quote(s.Worker),
-		"{job}", quote(strings.TrimPrefix(s.Worker, "recurring ")), "{scheduler}", quote(strings.TrimSuffix(s.Topic, "."+s.Queue)),
-		"{partition}", strconv.FormatUint(uint64(s.Partition), 10), "{offset}", strconv.FormatInt(s.Offset, 10),
+		"{node}", quote.Shell(s.Node),
+		"{topic}", quote.Shell(s.Topic),
+		"{queue}", quote.Shell(s.Queue),
+		"{group}", quote.Shell(s.Group),
+		"{worker}", quote.Shell(s.Worker),
+		"{job}", quote.Shell(strings.TrimPrefix(s.Worker, "recurring ")),
+		"{scheduler}", quote.Shell(strings.TrimSuffix(s.Topic, "."+s.Queue)),
+		"{partition}", strconv.FormatUint(uint64(s.Partition), 10),
+		"{offset}", strconv.FormatInt(s.Offset, 10),
 	)
 }
 
 func clip(text string, bytes int) string {
 	return strings.ToValidUTF8(text[:min(len(text), bytes)], "")
-}
-
-var plainName = regexp.MustCompile(`^[\w.@:/+-]+$`)
-
-// quote returns a name as one word of a shell, for operators copy the commands in an advice.
-func quote(name string) string {
-	if plainName.MatchString(name) {
-		return name
-	}
-	printable := strconv.Quote(name)
-	return "'" + strings.ReplaceAll(printable[1:len(printable)-1], "'", `'\''`) + "'"
 }
 
 type key struct {

@@ -56,7 +56,7 @@ func TestClientsChooseNoAdviceAndLapse(t *testing.T) {
 		})
 		all := l.All()
 		require.Len(t, all, 1)
-		require.Contains(t, all[0].Advice, `-group 'g'\''; reboot\n' -topic`)
+		require.Contains(t, all[0].Advice, `-group 'g'\''; reboot'"${IFS#??}" -topic`)
 		require.Equal(t, "reported by user mailer: bad", all[0].Detail)
 		time.Sleep(clientLapse + 1)
 		require.Empty(t, l.All())

@@ -246,7 +246,7 @@ func runReadArchive(ctx context.Context, args []string, con console) error {
 			return err
 		}
 
-		out := bufio.NewWriter(con.out)
+		out := bufio.NewWriter(con.records(f.json()))
 		defer out.Flush() // what precedes an error
 		for r, err := range archive.Records(ctx, store, p, *topic) {
 			if err == nil {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/stelelog/stele/internal/cmdline"
 	"github.com/stelelog/stele/internal/daemon"
+	"github.com/stelelog/stele/internal/quote"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/admin/internal/client"
 )
@@ -38,7 +39,8 @@ type Config struct {
 // console is a Config with its defaults.
 type console struct {
 	in                io.Reader
-	out, err          io.Writer
+	out, err          io.Writer // run makes them escape what could control a terminal
+	rawOut, rawErr    io.Writer // the same without escapes, for the values of records
 	name, http, token string
 	insecure          bool
 	json              *bool       // set by -json
@@ -50,6 +52,14 @@ type console struct {
 // named puts the program's name into a help text or message, and directs its commands to this run's cluster.
 func (c console) named(text string) string {
 	return strings.ReplaceAll(c.target.addToAdvice(text), "{cli}", c.name)
+}
+
+// records returns the writer for a command whose output is stored data. Values stay as they are, as with cat.
+func (c console) records(asJSON bool) io.Writer {
+	if asJSON {
+		return c.out
+	}
+	return c.rawOut
 }
 
 // command is one sub-command. It parses its arguments itself. args is empty if it needs none, or if its help text shows them.
@@ -127,8 +137,9 @@ func runStep(ctx context.Context, args []string, f *flags, want string, steps []
 // delivered again. "produce" sends up to 1 MiB at a time, and fails for a single line above a proxy's
 // limit.
 //
-// Tables show text that could control a terminal as a quoted Go string, while "consume", "scan" and
-// "kv get" print raw bytes. A search for a key reads up to 64 MiB per page. The column DEAD-LETTERED
+// Text that could control a terminal is escaped, and tables show it as a quoted Go string. Only the
+// commands that print nothing but values, such as "consume", "scan" and "kv get", print raw bytes, unless
+// they are given -json. A search for a key reads up to 64 MiB per page. The column DEAD-LETTERED
 // is a lifetime total. Waiting letters are counted up to 10,000, and in "queues" that count can be a
 // minute old.
 //
@@ -147,6 +158,11 @@ func Run(ctx context.Context, cfg Config, args []string) int {
 }
 
 func run(ctx context.Context, args []string, io console) int {
+	io.rawOut = io.out
+	io.rawErr = io.err
+	io.out = quote.Writer(io.out)
+	io.err = quote.Writer(io.err)
+
 	if len(args) == 0 || slices.Contains([]string{"-h", "-help", "--help", "help"}, args[0]) {
 		usage(io)
 		if len(args) == 0 {

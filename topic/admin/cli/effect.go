@@ -103,7 +103,7 @@ func (f *flags) unreadable(method string, response json.RawMessage, err error) e
 // report prints an effect on standard error. If that is a pipe or file, as for a script's log, it
 // leaves out keys and values. It does not repeat what the operator has confirmed.
 func (f *flags) report(e api.Effect) {
-	if file, ok := f.io.err.(*os.File); ok && e.Private && len(e.Old) > 0 && isRedirected(file) {
+	if file, ok := f.io.rawErr.(*os.File); ok && e.Private && len(e.Old) > 0 && isRedirected(file) {
 		e = e.WithoutPrivate()
 		e.Note("only a terminal, -dry-run and -json get the old keys and values")
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/internal/quote"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 )
 
@@ -70,9 +71,9 @@ func (f *flags) parse(args []string, positional bool) error {
 		hint := ""
 		switch {
 		case f.Lookup("topic") != nil && !f.given("topic") && !slices.ContainsFunc(f.Args(), isTopicFlag):
-			hint = fmt.Sprintf(" (a topic is named by -topic %s)", f.Arg(0))
+			hint = fmt.Sprintf(" (a topic is named by -topic %s)", quote.Shell(f.Arg(0)))
 		case f.Name() == "produce":
-			hint = fmt.Sprintf(" (records come from standard input: < %s)", f.Arg(0))
+			hint = fmt.Sprintf(" (records come from standard input: < %s)", quote.Shell(f.Arg(0)))
 		}
 		return cmdline.Usagef("unexpected argument %q%s", f.Arg(0), hint)
 	}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/internal/quote"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/admin/internal/client"
 	"github.com/stelelog/stele/topic/admin/internal/server"
@@ -160,7 +161,7 @@ func runOp(ctx context.Context, o *server.Op, args []string, io console) error {
 
 		var with api.WithNote
 		if json.Unmarshal(response, &with) == nil && with.Note != "" { // a list has no fields
-			fmt.Fprintln(io.err, "note:", api.Printable(with.Note))
+			fmt.Fprintln(io.err, "note:", quote.Terminal(with.Note))
 		}
 		if list, ok := result.(api.QueueList); ok && !f.json() {
 			for _, q := range list.Queues {
@@ -174,6 +175,10 @@ func runOp(ctx context.Context, o *server.Op, args []string, io console) error {
 			// Its text suggests a command, which must reach the same cluster. The text of other
 			// commands can hold records, which must stay as they are.
 			return f.show(response, "%s", io.named(text.String()))
+		}
+		if o.Command == "kv get" && !f.json() {
+			_, err := text.WriteTo(io.rawOut)
+			return err
 		}
 		return f.show(response, "%s", &text)
 	})

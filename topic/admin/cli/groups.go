@@ -100,7 +100,7 @@ func (f *flags) printGroupRecords(d *json.Decoder) error {
 				Code:     line.Code,
 			}
 		}
-		if err := f.showRecord(f.io.out, line.RecordLine); err != nil {
+		if err := f.showRecord(f.io.records(f.json()), line.RecordLine); err != nil {
 			return err
 		}
 	}

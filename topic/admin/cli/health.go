@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/internal/quote"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/admin/internal/client"
 )
@@ -51,7 +52,7 @@ func problemsText(all []api.Problem) string {
 		}
 		fmt.Fprintf(&text, "%s %s, since %s: %s\n", p.Severity, p.Code, p.Since.UTC().Format(time.RFC3339), p.Title)
 		if p.Detail != "" {
-			fmt.Fprintf(&text, "  %q\n", p.Detail) // it can hold control characters from records
+			fmt.Fprintf(&text, "  %s\n", quote.Terminal(p.Detail)) // a record's line feed must not begin a line of advice
 		}
 		fmt.Fprintf(&text, "  %s\n", p.Advice)
 		if p.More > 0 {

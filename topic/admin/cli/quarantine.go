@@ -299,7 +299,7 @@ func runQuarantineShow(ctx context.Context, args []string, io console) error {
 			return showEntry(ctx, c, *dir, *entry, *asJSON, io.out)
 		}
 
-		out := &shownRecords{out: bufio.NewWriterSize(io.out, 64<<10), json: *asJSON, left: *n}
+		out := &shownRecords{out: bufio.NewWriterSize(io.records(*asJSON), 64<<10), json: *asJSON, left: *n}
 		source := stele.QuarantineSource{
 			Dir:       short(*entry),
 			Partition: uint32(*partition),

@@ -18,6 +18,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/cmdline"
 	"github.com/stelelog/stele/internal/durable"
+	"github.com/stelelog/stele/internal/quote"
 	"github.com/stelelog/stele/internal/textfile"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/admin/internal/client"
@@ -158,7 +159,8 @@ func runRecoverAll(args []string, io console) error {
 
 	for i, dir := range dirs {
 		if err := applyTo(dir, plan, io.out); err != nil {
-			return fmt.Errorf("%w; it is left to do: {cli} recover apply -plan %s -dir DIR, for %s", err, *file, strings.Join(dirs[i:], " and "))
+			return fmt.Errorf("%w; it is left to do: {cli} recover apply -plan %s -dir DIR, for %s",
+				err, quote.Shell(*file), strings.Join(dirs[i:], " and "))
 		}
 	}
 	return nil
@@ -311,7 +313,7 @@ func keepPlan(file string, plan *stele.RecoveryPlan) error {
 	f, err := os.OpenFile(file, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if errors.Is(err, os.ErrExist) {
 		return fmt.Errorf("%w: if it is the plan of a recovery that was interrupted, "+
-			"go on with {cli} recover apply -plan %s -dir DIR, for each directory; else name another file by -plan", err, file)
+			"go on with {cli} recover apply -plan %s -dir DIR, for each directory; else name another file by -plan", err, quote.Shell(file))
 	}
 	if err != nil {
 		return err

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/stelelog/stele/internal/quote"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 )
 
@@ -21,7 +22,7 @@ type target struct {
 
 func (t *target) set(words []string) {
 	if t != nil && len(words) > 0 {
-		t.flags = " " + api.ShellWords(words...)
+		t.flags = " " + quote.Shell(words...)
 		t.commands = sync.OnceValue(func() map[string][]string { return completions(context.Background()) })
 	}
 }

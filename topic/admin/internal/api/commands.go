@@ -18,7 +18,8 @@ func (e Effect) WithFlags(flags string) Effect {
 	return e
 }
 
-var quotedCommand = regexp.MustCompile("`(?:stele|{cli}) [a-z](?:[^`']|'[^']*')*`")
+// quotedCommand matches a command between backquotes. Nodes up to release 0.12.0 leave a name's backquote between single quotes.
+var quotedCommand = regexp.MustCompile("`(?:stele|{cli}) [a-z](?:\\\\'|[^`']|'[^']*')*`")
 
 // AddFlags adds flags to each command between backquotes that calls a node. callsNode gets the words after the
 // program's name.

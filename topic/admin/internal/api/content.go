@@ -11,6 +11,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/quote"
 )
 
 // A Page is a part of a listing. If Cursor is not empty, there may be more, even after a page
@@ -125,10 +126,10 @@ func display(text *string, binary []byte) string {
 	return Printable(*text)
 }
 
-// Printable returns s, as a quoted Go string if it has bytes that could control a terminal or
-// reorder text.
+// Printable formats a key, a value or a table's cell. It returns s, as a quoted Go string if a terminal
+// cannot show it, so that the reader can tell an escape from a backslash. Do not use it for a command.
 func Printable(s string) string {
-	if utf8.ValidString(s) && !strings.ContainsFunc(s, func(r rune) bool { return !strconv.IsPrint(r) }) {
+	if quote.Terminal(s) == s {
 		return s
 	}
 	return strconv.Quote(s)

@@ -2,8 +2,9 @@ package api
 
 import (
 	"fmt"
-	"regexp"
 	"strings"
+
+	"github.com/stelelog/stele/internal/quote"
 )
 
 // DryRun is the prefix of the path at which an operation only reports its Effect. It is no
@@ -81,27 +82,13 @@ func (e *Effect) Note(format string, args ...any) {
 // Was adds an old value.
 func (e *Effect) Was(name, value string) { e.Old = append(e.Old, Value{name, value}) }
 
-var plainWord = regexp.MustCompile(`^[\w.,:=/@+-]+$`)
-
 // UndoWith adds a command.
-func (e *Effect) UndoWith(words ...string) { e.Undo = append(e.Undo, ShellWords(words...)) }
-
-// ShellWords joins words, which it quotes for a POSIX shell.
-func ShellWords(words ...string) string {
-	quoted := make([]string, len(words))
-	for i, word := range words {
-		quoted[i] = word
-		if !plainWord.MatchString(word) {
-			quoted[i] = "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
-		}
-	}
-	return strings.Join(quoted, " ")
-}
+func (e *Effect) UndoWith(words ...string) { e.Undo = append(e.Undo, quote.Shell(words...)) }
 
 // Text formats the effect for a person. program is the name of the command.
 func (e *Effect) Text(program string) string {
 	var text strings.Builder
-	line := func(label, s string) { fmt.Fprintf(&text, "%s: %s\n", label, Printable(s)) }
+	line := func(label, s string) { fmt.Fprintf(&text, "%s: %s\n", quote.Terminal(label), quote.Terminal(s)) }
 
 	line("effect", e.Summary)
 	for _, c := range e.Counts {

@@ -4,10 +4,10 @@ import (
 	"bytes"
 	"encoding/json"
 	"html/template"
-	"strconv"
 	"strings"
 	"time"
 
+	"github.com/stelelog/stele/internal/quote"
 	"github.com/stelelog/stele/internal/units"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 )
@@ -68,7 +68,7 @@ func value(c api.Content) string {
 	}
 	var text bytes.Buffer
 	err := json.Indent(&text, []byte(strings.TrimSpace(*c.Value)), "", "  ")
-	if err != nil || bytes.ContainsFunc(text.Bytes(), func(r rune) bool { return r != '\n' && !strconv.IsPrint(r) }) {
+	if flat := strings.ReplaceAll(text.String(), "\n", ""); err != nil || quote.Terminal(flat) != flat {
 		return c.ValueText()
 	}
 	return text.String()

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/stelelog/stele/internal/quote"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 )
 
@@ -62,5 +63,5 @@ func httpFlag(r *http.Request, host string, secure bool) string {
 			address += (&url.URL{Path: prefix}).EscapedPath()
 		}
 	}
-	return " " + api.ShellWords("-http", strings.ReplaceAll(address, ",", "%2C")) // a comma would begin another address
+	return " " + quote.Shell("-http", strings.ReplaceAll(address, ",", "%2C")) // a comma would begin another address
 }

@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"strings"
 	"time"
-	"unicode/utf8"
 
+	"github.com/stelelog/stele/internal/quote"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/kv"
 	"github.com/stelelog/stele/topic/schedule"
@@ -22,7 +22,7 @@ const (
 // fitsCommand reports whether texts can be the arguments of an undo.
 func fitsCommand(texts ...string) bool {
 	all := strings.Join(texts, " ")
-	return len(all) <= maxOldBytes && utf8.ValidString(all) && api.Printable(all) == all
+	return len(all) <= maxOldBytes && quote.Terminal(all) == all
 }
 
 func (s *Server) deleteKeysEffect(ctx context.Context, in deleteKeysIn) (e api.Effect, _ error) {

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync/atomic"
 
+	"github.com/stelelog/stele/internal/quote"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/internal/deliver/fetch"
@@ -128,7 +129,7 @@ func (s *Server) pruneEffect(ctx context.Context, in pruneIn) (e api.Effect, _ e
 		return e, err
 	}
 
-	e.Summary = "deletes the groups without members that match " + api.ShellWords(in.Match.text) + ", and their offsets"
+	e.Summary = "deletes the groups without members that match " + quote.Shell(in.Match.text) + ", and their offsets"
 	e.Harmless = len(p.idle) == 0
 	e.Count("groups deleted", int64(len(p.idle)))
 	e.Count("groups kept, because they have members", int64(p.active))
