@@ -121,7 +121,9 @@ func runQueue(ctx context.Context, args []string, io console) error {
 			var jobs []json.RawMessage
 			err := c.CallJSON(ctx, http.MethodPost, path+"/receive", query, nil, &jobs)
 			for _, job := range jobs {
-				fmt.Fprintf(io.out, "%s\n", job)
+				if _, err := fmt.Fprintf(io.out, "%s\n", job); err != nil {
+					return fmt.Errorf("the jobs stay leased until their leases expire: %w", err)
+				}
 			}
 			return err
 		}

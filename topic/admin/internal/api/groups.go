@@ -42,3 +42,8 @@ func (g Group) Owner(p GroupPartition) string {
 	}
 	return "-"
 }
+
+// A BatchLine ends a batch of a group's records, if the request has asked for confirmations.
+type BatchLine struct {
+	Batch string `json:"batch"` // the ID to confirm
+}

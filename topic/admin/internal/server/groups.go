@@ -48,8 +48,12 @@ func groupOps() []declaration {
 				"A group that is only stopped has no members either, so begin with a dry run.").
 			effect((*Server).pruneEffect).namingAll().command("group prune", printDone),
 		yields[api.RecordLine](streaming("consumeGroup", "POST /groups/{group}/records", Change, ndjson, (*Server).consumeGroup,
-			"consume as a member, committing what was sent\nThe last line has error, which is empty on success.")).
+			"consume as a member\nWith confirm, a line with the field batch follows each batch, and the node waits for confirmBatch. "+
+				"The last line has error, which is empty on success.")).
 			needs(auth.Read, onTopics(permit.View, "topic")),
+		unary("confirmBatch", "POST /groups/{group}/confirm", Change, (*Server).confirmBatch,
+			"let the node commit a batch of consumeGroup, and send the next\nAny other node responds with status 421.").
+			op().needs(auth.Read),
 		yields[api.AnswerError](streaming("transformGroup", "POST /groups/{group}/transform", Change, ndjson, (*Server).transformGroup,
 			"copy records to other topics exactly once, as a member")).
 			needs(auth.Read, onTopics(permit.View, "topic"), onTopics(auth.Write, "to")),
@@ -168,6 +172,7 @@ func (in memberIn) config() stele.ConsumerConfig {
 type consumeGroupIn struct {
 	memberIn
 	limit
+	Confirm bool `param:"confirm" help:"commit each batch only once it is confirmed (default: once it is sent)"`
 }
 
 // consumeGroup is a member of the group for the duration of the request.
@@ -177,7 +182,11 @@ func (s *Server) consumeGroup(joining context.Context, w http.ResponseWriter, r 
 		return err
 	}
 	return s.stream(w, r, func(ctx context.Context, out *recordWriter) error {
-		return errors.Join(out.forward(ctx, consumer, in.records()), consumer.Close(ctx))
+		deliver := out.flush
+		if in.Confirm {
+			deliver = func() error { return s.unconfirmed.await(ctx, out) }
+		}
+		return errors.Join(out.forward(ctx, consumer, in.records(), deliver), consumer.Close(ctx))
 	})
 }
 
@@ -235,8 +244,8 @@ func (s *Server) stream(w http.ResponseWriter, r *http.Request, f func(context.C
 	return sent(err)
 }
 
-// forward sends up to limit records, and commits those that it has sent.
-func (o *recordWriter) forward(ctx context.Context, consumer *stele.Consumer, limit int64) error {
+// forward sends up to limit records, and commits each batch once deliver has succeeded.
+func (o *recordWriter) forward(ctx context.Context, consumer *stele.Consumer, limit int64, deliver func() error) error {
 	if err := o.flush(); err != nil {
 		return err
 	}
@@ -252,12 +261,11 @@ func (o *recordWriter) forward(ctx context.Context, consumer *stele.Consumer, li
 			o.partition = r.Partition
 			o.record(r.Offset, &r.Record)
 		}
-		if err := o.flush(); err != nil {
+		if err := deliver(); err != nil {
 			return err
 		}
 
-		// Commit only after the flush, so that a failed write skips no record. The next owner of a revoked partition repeats
-		// them.
+		// The next owner of a revoked partition repeats its records.
 		if err := consumer.CommitRecords(ctx, records...); err != nil && !errors.Is(err, stele.ErrRevoked) {
 			return err
 		}

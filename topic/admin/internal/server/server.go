@@ -46,6 +46,7 @@ type Server struct {
 	bodies      budget
 	desk        requestCounter
 	uploads     uploads
+	unconfirmed confirmations
 	producer    struct {
 		sync.Mutex
 		byAcks [stele.AcksNone + 1]*stele.Producer // nil before the first record

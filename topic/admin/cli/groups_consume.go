@@ -1,0 +1,149 @@
+package cli
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"strings"
+	"time"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/topic/admin/internal/api"
+	"github.com/stelelog/stele/topic/admin/internal/client"
+)
+
+// A groupMember is a request that keeps a node in a consumer group.
+type groupMember struct {
+	client *client.Client
+	addr   string // of the node
+	group  string // the group's URL path
+}
+
+// A recordBatch holds the records that the node commits together, once the command has confirmed their ID.
+type recordBatch struct {
+	id      string
+	records []api.RecordLine
+}
+
+// joinGroup makes a request that lasts as long as a membership, and prints its records.
+func (f *flags) joinGroup(ctx context.Context, c *client.Client, group, action string, query url.Values) error {
+	stream, cancel := context.WithCancel(ctx)
+	defer cancel()
+
+	m := groupMember{client: c, group: group}
+	var response *http.Response
+	err := c.AnyNode(ctx, 0, func(joining context.Context, addr string) (err error) {
+		defer context.AfterFunc(joining, cancel)() // -timeout bounds only the join
+		m.addr = addr
+		response, err = c.Do(stream, addr, http.MethodPost, group+action, query, nil)
+		return retryIfOutdated(err, addr)
+	})
+	if err != nil {
+		return err
+	}
+	defer response.Body.Close()
+
+	// The response is read in the background, so that its end also ends the attempts to confirm a batch.
+	batches := make(chan recordBatch)
+	var ending error
+	go func() {
+		defer close(batches)
+		defer cancel()
+		ending = readBatches(stream, response.Body, batches)
+	}()
+
+	for batch := range batches {
+		if err := f.printBatch(stream, m, batch); err != nil {
+			return err
+		}
+	}
+	return ending
+}
+
+// retryIfOutdated passes over a node of release 0.12.0 or older, which would commit records before they are printed.
+func retryIfOutdated(err error, addr string) error {
+	if !hasCode(err, "invalid_request") || !strings.Contains(err.Error(), `unknown parameter "confirm"`) {
+		return err
+	}
+	return &client.RemoteError{
+		Outcome:  stele.OutcomeRetry,
+		Text:     addr + " runs an older release, which commits records before they are printed: upgrade it, or add an upgraded node to -http",
+		Answered: true,
+	}
+}
+
+// readBatches passes on the batches of a response, and returns the error that has ended the response.
+// It passes on only whole batches, so that slow output cannot make the node's writes time out.
+func readBatches(ctx context.Context, response io.Reader, batches chan<- recordBatch) error {
+	var records []api.RecordLine
+	for d := json.NewDecoder(response); ; {
+		var line struct {
+			api.RecordLine
+			api.BatchLine
+			Error         *string `json:"error"`
+			Outcome, Code string
+		}
+		switch err := d.Decode(&line); {
+		case err != nil:
+			return fmt.Errorf("read the response: %w", noEOF(err))
+		case line.Error != nil && *line.Error == "":
+			return nil
+		case line.Error != nil:
+			return &client.RemoteError{
+				Outcome:  client.ParseOutcome(line.Outcome),
+				Text:     *line.Error,
+				Answered: true,
+				Code:     line.Code,
+			}
+		case line.Batch == "":
+			records = append(records, line.RecordLine)
+			continue
+		}
+
+		select {
+		case batches <- recordBatch{line.Batch, records}:
+			records = nil
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// printBatch prints a batch without buffering, and then confirms it. stream ends with the membership.
+func (f *flags) printBatch(stream context.Context, m groupMember, batch recordBatch) error {
+	out := f.io.records(f.json())
+	for _, r := range batch.records {
+		if err := f.showRecord(out, r); err != nil {
+			return err
+		}
+	}
+
+	// If the membership has ended, the last line of its response has the outcome.
+	if err := m.confirm(stream, batch.id); err != nil && stream.Err() == nil {
+		return fmt.Errorf("the last %s may be delivered again: %w", api.Plural(len(batch.records), "record", "records"), err)
+	}
+	return nil
+}
+
+// confirm lets the node commit a batch. Repeating that is harmless, so it tries until the client's timeout.
+func (m groupMember) confirm(ctx context.Context, id string) error {
+	until := time.Now().Add(m.client.Timeout)
+	for pause := time.Duration(0); ; pause = backoff.Next(pause, time.Millisecond, 250*time.Millisecond) {
+		attempt, cancel := context.WithTimeout(ctx, m.client.Timeout)
+		err := m.client.JSONFrom(attempt, m.addr, http.MethodPost, m.group+"/confirm", url.Values{"batch": {id}}, nil, nil)
+		cancel()
+		if err == nil || client.RemoteOutcome(err) == stele.OutcomeRefused || time.Now().After(until) {
+			return err
+		}
+
+		m.client.Close() // a load balancer may pick another node for a new connection
+		if clock.Sleep(ctx, pause, nil) != nil {
+			return err
+		}
+	}
+}
