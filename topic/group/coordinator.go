@@ -39,8 +39,7 @@ type coordinator struct {
 
 	mu      sync.Mutex // taken inside view
 	rosters map[string]*roster
-
-	vacant map[groupstate.Revision]time.Time // since when; used by Run
+	vacant  map[groupstate.Revision]time.Time // when this term first saw each group without members; any use changes the revision
 }
 
 func (c *coordinator) view(f func(*groupstate.State)) {
@@ -282,12 +281,15 @@ func (c *coordinator) expire() (commands []groupstate.Request, wait time.Duratio
 }
 
 // deletions returns commands that delete the groups that Kafka clients left long ago
-// without committing. They are refused if the group is used meanwhile.
+// without committing. They are refused if the group is used meanwhile. It also updates c.vacant.
 func (c *coordinator) deletions() (commands []groupstate.Request) {
 	vacant := map[groupstate.Revision]time.Time{}
 	c.view(func(s *groupstate.State) {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+
 		for g := range s.Groups() {
-			if g.Roster == nil || len(g.Members) > 0 || len(g.Topics) > 0 {
+			if len(g.Members) > 0 {
 				continue
 			}
 
@@ -296,12 +298,12 @@ func (c *coordinator) deletions() (commands []groupstate.Request) {
 				began = time.Now()
 			}
 			vacant[g.Revision] = began
-			if time.Since(began) >= vacantAge {
+			if g.Roster != nil && len(g.Topics) == 0 && time.Since(began) >= vacantAge {
 				commands = append(commands, groupstate.Request{Op: groupstate.OpDelete, Group: g.Name, Revision: g.Revision})
 			}
 		}
+		c.vacant = vacant
 	})
-	c.vacant = vacant
 	return commands
 }
 
