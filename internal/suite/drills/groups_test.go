@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -34,8 +35,12 @@ var groupDrills = []drill{{
 
 		return node, func() {
 			dryRun := strings.ReplaceAll(printed(t, node, "groups_crowded", "group prune")[0], "'", "") // as a shell would
+			require.Contains(t, mustRun(t, node, dryRun), "groups deleted: 0\n")
+
+			time.Sleep(2 * time.Minute)
+			dryRun = strings.Replace(dryRun, "24h", "1m", 1)
 			require.Contains(t, mustRun(t, node, dryRun), "groups deleted: 500\n")
-			require.Equal(t, "deleted 500 groups, and kept 1 in use\n", mustRun(t, node, strings.Replace(dryRun, " -dry-run", "", 1)))
+			require.Equal(t, "deleted 500 groups, and kept 1 that may be in use\n", mustRun(t, node, strings.Replace(dryRun, " -dry-run", "", 1)))
 		}
 	},
 }}

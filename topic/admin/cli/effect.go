@@ -61,7 +61,7 @@ func (f *flags) change(ctx context.Context, c *client.Client, method, path strin
 	}
 
 	if asks() && !f.isTrue("yes") {
-		if err := f.confirm(ctx, dryRun); err != nil {
+		if err := f.confirm(ctx, dryRun, query); err != nil {
 			return err
 		}
 	}
@@ -142,11 +142,18 @@ func asks() bool {
 	return on || (err != nil && value != "")
 }
 
-// confirm shows an effect and asks whether to go on.
-func (f *flags) confirm(ctx context.Context, dryRun func() (api.Effect, error)) error {
+// confirm shows an effect and asks whether to go on. If the operation selects its own objects, confirm
+// limits its query to those that were shown.
+func (f *flags) confirm(ctx context.Context, dryRun func() (api.Effect, error), query url.Values) error {
 	e, err := dryRun()
 	if remote, ok := errors.AsType[*client.RemoteError](err); ok && remote.Outcome == stele.OutcomeRefused && remote.Code != "" {
 		return remote // the operation would be refused too
+	}
+	if err != nil && f.Lookup("listed") != nil {
+		return err // the operator cannot confirm objects that were not listed
+	}
+	if e.Listed != "" {
+		query.Set("listed", e.Listed)
 	}
 	if err != nil {
 		e = api.Effect{Summary: fmt.Sprintf("not known: %v", err)}

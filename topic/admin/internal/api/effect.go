@@ -26,6 +26,10 @@ type Effect struct {
 	Old        []Value  `json:"old,omitempty"`
 	Undo       []string `json:"undo,omitempty"` // commands in order, without the program's name
 
+	// Listed is set by the dry run of an operation that selects its own objects. As the parameter
+	// listed, it keeps the operation from affecting objects that are not among the Dependents.
+	Listed string `json:"listed,omitempty"`
+
 	// Private is set if Old or Undo holds keys or values. They then stay out of the audit log, and
 	// need read access.
 	Private bool `json:"private,omitempty"`
@@ -99,6 +103,9 @@ func (e *Effect) Text(program string) string {
 	}
 	for _, n := range e.Notes {
 		line("  note", n)
+	}
+	if e.Listed != "" && !e.Harmless {
+		line("  to affect no others", "-listed "+quote.Shell(e.Listed))
 	}
 	for _, v := range e.Old {
 		line("  old "+v.Name, v.Value)

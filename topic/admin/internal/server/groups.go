@@ -40,12 +40,11 @@ func groupOps() []declaration {
 		unary("seekGroup", "POST /groups/{group}/seek", Change, (*Server).seekGroup,
 			"set the offsets of a group, even while its consumers run\nLater records are consumed again, and earlier ones are skipped.").
 			effect((*Server).seekEffect).command("group seek", nil).op().confirm("group").needs(auth.Alter).form(groupPage),
-		unary("deleteGroup", "DELETE /groups/{group}", Change, (*Server).deleteGroup,
-			"delete a group that has no members, and its offsets").
-			effect((*Server).deleteGroupEffect).command("group delete", nil).op().confirm("group").needs(auth.Delete).form(overviewPage),
+		deleteGroupOp(),
 		unary("pruneGroups", "DELETE /groups", Change, (*Server).pruneGroups,
-			"delete the groups without members whose names match a pattern\n"+
-				"A group that is only stopped has no members either, so begin with a dry run.").
+			"delete the groups that match a pattern and have not been used for some time\n"+
+				"A group is in use while it has members, and whenever its offsets change. The time starts again when "+
+				"the group's coordinator restarts or moves to another node. You need the right to delete each group.").
 			effect((*Server).pruneEffect).namingAll().command("group prune", printDone),
 		yields[api.RecordLine](streaming("consumeGroup", "POST /groups/{group}/records", Change, ndjson, (*Server).consumeGroup,
 			"consume as a member\nWith confirm, a line with the field batch follows each batch, and the node waits for confirmBatch. "+
@@ -58,6 +57,12 @@ func groupOps() []declaration {
 			"copy records to other topics exactly once, as a member")).
 			needs(auth.Read, onTopics(permit.View, "topic"), onTopics(auth.Write, "to")),
 	}
+}
+
+func deleteGroupOp() *Op {
+	return unary("deleteGroup", "DELETE /groups/{group}", Change, (*Server).deleteGroup,
+		"delete a group that has no members, and its offsets").
+		effect((*Server).deleteGroupEffect).command("group delete", nil).op().confirm("group").needs(auth.Delete).form(overviewPage)
 }
 
 func (s *Server) listGroups(ctx context.Context, _ none) ([]string, error) {

@@ -3,6 +3,8 @@
 package server
 
 import (
+	"context"
+	"net/http/httptest"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -44,20 +46,23 @@ func TestAPruningKeepsAGroupThatIsUsedAfterItWasListed(t *testing.T) {
 			require.NoError(f, node.ResetGroup(f.Ctx, name, "t", stele.FromStart()))
 		}
 
-		parts, err := node.Internals().Await(f.Ctx, "test", 0)
+		s := New(node, Config{Insecure: true})
+		ctx := context.WithValue(f.Ctx, userKey{}, User{Access: Change})
+		ctx = context.WithValue(ctx, requestKey{}, httptest.NewRequest("DELETE", "/groups", nil))
+		var all namePattern
+		require.NoError(f, all.UnmarshalText([]byte("*")))
+		groups, err := s.matchGroups(ctx, all)
 		require.NoError(f, err)
-		p, err := newPruning(f.Ctx, parts.Groups.Internals().Call, names)
-		require.NoError(f, err)
-		require.Len(f, p.idle, 3)
+		require.Len(f, groups, 3)
 
 		f.OK(node.NewConsumer(f.Ctx, stele.ConsumerConfig{Group: "joined", Topics: []string{"t"}}))
 		c, err := node.NewConsumer(f.Ctx, stele.ConsumerConfig{Group: "joined-and-left", Topics: []string{"t"}})
 		require.NoError(f, err)
 		require.NoError(f, c.Close(f.Ctx))
 
-		deleted, err := p.run(f.Ctx)
+		deleted, err := s.deleteUnused(ctx, groups)
 		require.NoError(f, err)
-		require.Equal(f, 1, deleted)
+		require.Equal(f, groups[:1], deleted)
 
 		left, err := node.ListGroups(f.Ctx)
 		require.NoError(f, err)

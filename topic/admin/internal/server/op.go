@@ -256,7 +256,7 @@ func (s *Server) CallWithEffect(
 ) (result any, effect *api.Effect, err error) {
 	err = s.perform(w, r, o, values, func(ctx context.Context, in any, found *api.Effect) (err error) {
 		effect = found
-		result, err = o.call(s, context.WithValue(context.WithValue(ctx, requestKey{}, r), effectKey{}, found), in)
+		result, err = o.call(s, context.WithValue(ctx, effectKey{}, found), in)
 		if a, ok := result.(api.RestoreAnswer); ok && a.Error != "" { // a failure with status 200
 			return sent(&requestError{http.StatusOK, stele.OutcomeUnknown, a.Error})
 		}
@@ -319,7 +319,7 @@ func (s *Server) perform(
 		}
 	}
 
-	ctx, cancel := context.WithTimeout(r.Context(), timeout)
+	ctx, cancel := context.WithTimeout(context.WithValue(r.Context(), requestKey{}, r), timeout)
 	defer cancel()
 
 	// The body is read first, because the rights for a pipeline write depend on its records.

@@ -10,8 +10,13 @@ import (
 	"github.com/stelelog/stele/topic/auth"
 )
 
-// requestKey holds the *http.Request in the context of Server.Call.
+// requestKey holds the *http.Request in the context of an operation.
 type requestKey struct{}
+
+// requestOf returns the request of the operation in progress, with ctx as its context.
+func requestOf(ctx context.Context) *http.Request {
+	return ctx.Value(requestKey{}).(*http.Request).WithContext(ctx)
+}
 
 func (s *Server) problems(ctx context.Context, _ none) (api.ProblemList, error) {
 	found, err := s.node.Problems(ctx)
@@ -19,7 +24,7 @@ func (s *Server) problems(ctx context.Context, _ none) (api.ProblemList, error) 
 		return api.ProblemList{}, err
 	}
 
-	r := ctx.Value(requestKey{}).(*http.Request).WithContext(ctx)
+	r := requestOf(ctx)
 	flags := responseFlags(r)
 	list := api.ProblemList{Problems: []api.Problem{}}
 	for _, p := range found {

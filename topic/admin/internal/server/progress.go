@@ -28,14 +28,19 @@ func progressOps() []declaration {
 	}
 }
 
-func (s *Server) listGroupLags(ctx context.Context, _ none) (api.GroupLags, error) {
+// survey gathers the reports of the reachable members.
+func (s *Server) survey(ctx context.Context) *status.Survey {
 	source := s.node.Internals().Status()
-	survey := status.Survey{Topics: source.Topics}
+	survey := &status.Survey{Topics: source.Topics}
 	for _, m := range s.node.Members() {
 		survey.Members = append(survey.Members, status.Member{Member: m.Member})
 	}
 	source.Gather(ctx, survey.Members)
+	return survey
+}
 
+func (s *Server) listGroupLags(ctx context.Context, _ none) (api.GroupLags, error) {
+	survey := s.survey(ctx)
 	list := api.GroupLags{Groups: []api.GroupLag{}}
 	partitions := survey.Partitions()
 	for _, g := range survey.Groups(partitions) {
