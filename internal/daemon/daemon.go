@@ -27,6 +27,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/internal/quote"
 	"github.com/stelelog/stele/topic/admin"
 	"github.com/stelelog/stele/topic/archive"
 )
@@ -143,7 +144,7 @@ func Start(ctx context.Context, n *Flags, stderr io.Writer, unready *Unready) (_
 func (n *Flags) nodeConfig(stderr io.Writer) (stele.Config, *zap.Logger) {
 	config := n.Config
 	if config.Logger == nil && config.LogHandler == nil {
-		config.Logger = newLogger(zapcore.AddSync(stderr), n.Level)
+		config.Logger = newLogger(zapcore.AddSync(quote.Writer(stderr)), n.Level)
 	}
 	log := config.Logger
 	if log == nil {
