@@ -23,11 +23,9 @@ import (
 )
 
 const produceAbout = `
-Produce appends each line of standard input as a record. An empty line is an empty record. A
-line can have up to 16 MiB, and can contain any byte except a line feed. A leading byte
-order mark is dropped, and UTF-16 input with such a mark is converted to UTF-8. A file
-from Windows ends its lines with a carriage return, which stays in the value unless you pass
--strip-cr.
+Produce appends each line of standard input as a record. A line ends with LF or CRLF, and can
+have up to 16 MiB. An empty line is an empty record. A leading byte order mark is dropped, and
+UTF-16 input with such a mark is converted to UTF-8.
 
 If the topic refuses a blank line, as with a node's -require-json, the command skips the line.
 If it refuses any other line, the command stops. The error names that line and the lines
@@ -59,7 +57,6 @@ type producing struct {
 	warn        func(text string)
 
 	done    lineSet // acknowledged or skipped
-	sawCR   bool
 	sawKey  bool
 	skipped int64 // blank lines that the topic refuses
 	lines   int64 // read
@@ -85,7 +82,7 @@ func runProduce(ctx context.Context, args []string, io console) error {
 	f.StringVar(&p.separator, "key-separator", "",
 		"use the text before the first `separator` in each line as the key; \\t means a tab (default: no keys)")
 	f.BoolVar(&p.atLeastOnce, "at-least-once", false, "resend lines whose outcome is unknown, which can create duplicates")
-	f.BoolVar(&p.stripCR, "strip-cr", false, "remove a carriage return from the end of each line, as in a file from Windows")
+	f.BoolVar(&p.stripCR, "strip-cr", true, "remove a carriage return from the end of each line; for binary lines, pass -strip-cr=false")
 	acks := f.String("acks", "quorum", "acknowledgement `level`: quorum, leader or none; leader and none can lose records")
 
 	return f.ask(args, func() string {
@@ -194,7 +191,9 @@ func (p *producing) readBatch(r *bufio.Reader) (batch []line, err error) {
 		}
 
 		p.lines++
-		text = p.handleCR(text)
+		if p.stripCR {
+			text = bytes.TrimSuffix(text, []byte("\r"))
+		}
 		p.sawKey = p.sawKey || bytes.Contains(text, []byte(p.separator))
 		if err == nil && len(text) > api.MaxRecord {
 			// The key's separator is no part of the record.
@@ -213,20 +212,6 @@ func (p *producing) readBatch(r *bufio.Reader) (batch []line, err error) {
 		}
 	}
 	return batch, nil
-}
-
-// handleCR removes a carriage return from the end of a line if that is wanted, and warns of the first that remains.
-func (p *producing) handleCR(text []byte) []byte {
-	if p.stripCR {
-		text = bytes.TrimSuffix(text, []byte("\r"))
-	}
-
-	if !p.sawCR && bytes.IndexByte(text, '\r') >= 0 {
-		p.sawCR = true
-		p.warn(fmt.Sprintf("line %d has a carriage return, which stays in the record. "+
-			"Only a line feed ends a line, and -strip-cr removes a carriage return at a line's end", p.lines))
-	}
-	return text
 }
 
 // readLine reads up to a line feed, or the end if there is anything before it.

@@ -155,22 +155,25 @@ func TestProduceSkipsBlankLinesOnlyIfTheyAreRefused(t *testing.T) {
 	require.Equal(t, "1\n\n\n", consume("raw"))
 }
 
-func TestProduceKeepsCarriageReturnsUnlessAsked(t *testing.T) {
-	l, produce := startValidating(t)
+func TestALineEndsWithLFOrCRLF(t *testing.T) {
+	t.Parallel()
+	o := newOperator(t)
 
-	code, errs := produce("1\r\n2\r\n", "-topic j")
-	require.Zero(t, code)
-	require.Equal(t, 1, strings.Count(errs, "-strip-cr"), errs)
-
-	for _, in := range []string{"3\r\n", "\xff\xfe4\x00\r\x00\n\x00"} {
-		code, errs = produce(in, "-topic j -strip-cr")
-		require.Zero(t, code)
+	for i, c := range []struct{ flags, in, want string }{
+		{"", "1\r\n\r\n2\r\n", "1\n\n2\n"},
+		{"", "1\n2\r\n3\r", "1\n2\n3\n"},
+		{"", "\xff\xfe4\x00\r\x00\n\x00", "4\n"},
+		{"-key-separator =", "k=v\r\n", "v\n"},
+		{"", "a\rb\r\r\n", "a\rb\r\n"},
+		{"-strip-cr=false", "1\r\n2\r", "1\r\n2\r\n"},
+	} {
+		topic := fmt.Sprint(" -topic t", i, " ")
+		o.out("create -partitions 1" + topic)
+		code, _, errs := o.run(strings.NewReader(c.in), "produce"+topic+c.flags)
+		require.Zero(t, code, errs)
+		require.Equal(t, c.want, o.out("consume"+topic), "%+q", c)
 		require.Empty(t, errs)
 	}
-
-	_, errs = produce("[5,\r6]\r", "-topic j -strip-cr")
-	require.Contains(t, errs, "Only a line feed ends a line")
-	require.Equal(t, "1\r\n2\r\n3\n4\n[5,\r6]\n", mustRun(t, "", "consume", "-topic", "j", "-http", l.url))
 }
 
 func TestProduceDoesNotDenyAnUnknownOutcome(t *testing.T) {

@@ -18,7 +18,7 @@ import (
 func runCreate(ctx context.Context, args []string, io console) error {
 	f := newFlags("create", "Create makes a topic and returns when all its partitions have leaders.", io)
 	topic := f.String("topic", "", "`name` of the topic: 1 to 179 characters from A-Z a-z 0-9 . _ -")
-	partitions := f.Uint("partitions", 3, "how many partitions: 1 to 10000")
+	partitions := f.Uint("partitions", 1, "how many partitions: 1 to 10000; records keep their order only within a partition")
 	replicas := f.Uint("replicas", 0, "how many nodes hold each partition; 0 means three, or every node of a smaller cluster")
 	keep := keepFlags(f)
 	compaction := compactionFlags(f)

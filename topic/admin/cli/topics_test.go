@@ -3,11 +3,13 @@
 package cli
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 )
 
@@ -18,7 +20,7 @@ func TestBytes(t *testing.T) {
 	addr := strings.TrimPrefix(l.url, "http://")
 	require.Equal(t, "created t: 1 partition on 1 node\n", mustRun(t, "", "create", "-topic", "t", "-partitions", "1", "-http", addr))
 	lines := []string{"", "\xff\x00", "<&>\u2028\ufffd", "\\\"\r", strings.Repeat("long ", 1<<18)}
-	mustRun(t, strings.Join(lines, "\n"), "produce", "-topic", "t", "-http", addr)
+	mustRun(t, strings.Join(lines, "\n"), "produce", "-topic", "t", "-strip-cr=false", "-http", addr)
 	require.Equal(t, strings.Join(lines, "\n")+"\n", mustRun(t, "", "consume", "-topic", "t", "-http", addr))
 	require.Equal(t, strings.Join(lines[1:3], "\n")+"\n", mustRun(t, "", "consume", "-topic", "t", "-from", "1", "-n", "2", "-http", addr))
 
@@ -40,4 +42,33 @@ func TestDeleteWithGrace(t *testing.T) {
 	require.Regexp(t, "^deleted brief; until 2\\S+Z `cluster undelete -topic brief -http \\S+` brings it back\n$",
 		mustRun(t, "", "delete", "-topic", "brief", "-grace", "72h", "-http", web))
 	require.Equal(t, "deleted brief\n", mustRun(t, "", "delete", "-topic", "brief", "-http", web))
+}
+
+func TestATopicWithoutFlagsKeepsTheOrderOfAFile(t *testing.T) {
+	t.Parallel()
+	o := newOperator(t)
+	require.Equal(t, "created t: 1 partition on 1 node\n", o.out("create -topic t"))
+	require.Equal(t, "created wide: 3 partitions on 1 node each\n", o.out("create -topic wide -partitions 3"))
+
+	var lines strings.Builder
+	for i := range 3 * batchLines {
+		fmt.Fprintln(&lines, i)
+	}
+	mustRun(t, lines.String(), "produce", "-topic", "t", "-http", o.url)
+	require.Equal(t, lines.String(), o.out("consume -topic t"))
+}
+
+func TestTheCommandAndTheAPICreateWithTheDefaultsOfTheLibrary(t *testing.T) {
+	t.Parallel()
+	o := newOperator(t)
+	want, err := o.node.CreateTopic(t.Context(), "library", stele.TopicConfig{})
+	require.NoError(t, err)
+	o.out("create -topic command")
+	o.do(t, "POST", "/topics/api", "")
+
+	for _, name := range []string{"command", "api"} {
+		got, err := o.node.DescribeTopic(t.Context(), name)
+		require.NoError(t, err)
+		require.Equal(t, want.Config, got.Config, name)
+	}
 }
