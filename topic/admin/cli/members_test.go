@@ -129,7 +129,7 @@ func TestFourthProcess(t *testing.T) {
 	defer http.DefaultClient.CloseIdleConnections()
 	nodes := startProcesses(t)
 	a, b := nodes[0], nodes[1]
-	mustRun(t, "", "create", "-topic", "lines", "-http", b.http)
+	mustRun(t, "", "create", "-topic", "lines", "-partitions", "3", "-http", b.http)
 
 	in, feed := io.Pipe()
 	var errs strings.Builder

@@ -38,7 +38,7 @@ func TestOneProcessIsLeft(t *testing.T) {
 	defer http.DefaultClient.CloseIdleConnections()
 	nodes := startProcesses(t)
 	a, b, c := nodes[0], nodes[1], nodes[2]
-	mustRun(t, "", "create", "-topic", "lines", "-http", b.http)
+	mustRun(t, "", "create", "-topic", "lines", "-partitions", "3", "-http", b.http)
 	var want []string
 	produce := func(n int) {
 		var in strings.Builder
