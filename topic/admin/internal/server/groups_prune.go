@@ -22,7 +22,7 @@ import (
 
 type pruneIn struct {
 	Match     namePattern   `param:"match,required" help:"<pattern> of whole names, in which * stands for any text and ? for one character"`
-	UnusedFor time.Duration `param:"unused-for,required" help:"<duration> without use, such as 24h; make it longer than any pause of a consumer"`
+	UnusedFor time.Duration `param:"unused-for,required" help:"<duration> without use, longer than any pause of a consumer" advice:"give one such as 24h, with a command newer than 0.12.0"`
 	Listed    *groupListing `param:"listed" help:"delete only groups of the dry run that gave this <text>, with the same pattern and duration"`
 }
 
@@ -236,7 +236,7 @@ func (p pruning) effect(in pruneIn) (e api.Effect) {
 	}
 
 	if e.Harmless && p.recent > 0 {
-		e.Note("the longest known time without use is %s; it starts again when a coordinator restarts or moves, and needs a release after 0.12.0",
+		e.Note("the longest known time without use is %s; it starts again when a coordinator restarts or moves",
 			units.FormatDuration(p.longest.Truncate(time.Second)))
 	}
 	if !e.Harmless {
