@@ -130,7 +130,6 @@ type (
 	//	Topics          1 to 256 topics; required
 	//	Start           used if the group has no offsets for a topic; default FromStart
 	//	SkipRemoved     skips records deleted by retention instead of failing
-	//	SkipRedriven    skips the copies that Queue.Redrive appends
 	//	AutoCommit      makes Poll commit the records of earlier polls; Run always commits
 	//	MaxPollRecords  default 1,000
 	//	Concurrency     records that Run handles at a time, in order for each key; default 1

@@ -75,11 +75,10 @@ func setup(ctx context.Context, s *service.Service) error {
 	sh := &shop{service: s, byID: byID}
 	s.Work(emails.Name, senderQueue, 4, emails.Worker(sendEmail))
 	s.Consume(stele.ConsumerConfig{
-		Group:        "by-id",
-		Topics:       []string{orders.Name},
-		DeadLetter:   unindexed,
-		MaxAttempts:  attempts,
-		SkipRedriven: true,
+		Group:       "by-id",
+		Topics:      []string{orders.Name},
+		DeadLetter:  unindexed,
+		MaxAttempts: attempts,
 	}, sh.indexOrder)
 
 	s.RepeatWith("report", "0 2 * * *", service.RepeatConfig{

@@ -65,9 +65,8 @@ func checkout(ctx context.Context, node *stele.Node, tracer trace.Tracer) error 
 
 func ship(ctx context.Context, node *stele.Node, tracer trace.Tracer) error {
 	consumer, err := node.NewConsumer(ctx, stele.ConsumerConfig{
-		Group:        "shipping",
-		Topics:       []string{"orders"},
-		SkipRedriven: true,
+		Group:  "shipping",
+		Topics: []string{"orders"},
 	})
 	if err != nil {
 		return err

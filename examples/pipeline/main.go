@@ -83,7 +83,6 @@ func transform(ctx context.Context, node *stele.Node) {
 	group := stele.ConsumerConfig{
 		Group:          "billing",
 		Topics:         []string{"orders"},
-		SkipRedriven:   true,
 		SessionTimeout: 2 * time.Second,
 	}
 	err := node.Transform(ctx, group, func(ctx context.Context, tx *stele.Tx, order stele.ConsumerRecord) error {

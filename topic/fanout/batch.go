@@ -7,13 +7,14 @@ import (
 	"github.com/stelelog/stele/topic"
 	entry "github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/clustertime"
+	"github.com/stelelog/stele/topic/internal/deliver/deadletter"
 	"github.com/stelelog/stele/topic/internal/machine/fanstate"
 )
 
 // batchMargin exceeds a batch's header and clause plus one record's framing, in bytes.
 const batchMargin = 256
 
-// A batch holds the next records for a child.
+// A batch holds the next records for a child. It has none if they were all redriven dead letters.
 type batch struct {
 	data    []byte
 	records int
@@ -87,6 +88,9 @@ func (e *encoder) add(source topic.Batch, from storage.Offset, limit int) (next 
 	for e.in.Reset(source); e.in.Next(); {
 		if e.in.Offset() < from {
 			continue
+		}
+		if deadletter.IsRedriven(e.in.Record()) {
+			continue // it is for a queue of the parent, and a queue of the child may have the same name
 		}
 		if e.out.Count() > 0 && e.out.Size()+e.in.Record().Size()+batchMargin > limit {
 			return e.in.Offset(), false

@@ -39,9 +39,6 @@ type Config struct {
 	// offsets, and one that is created later is consumed from its start. At least one
 	// topic must remain. By default, a deletion ends the consumer.
 	SkipDeleted bool
-	// SkipRedriven passes over the records that a queue's Redrive appends to its topic, also in child topics.
-	// They repeat earlier records, and have the header stele-redrive. By default they are delivered.
-	SkipRedriven bool
 
 	// AutoCommit makes each Poll treat the records of earlier polls as processed and
 	// commit them in the background. Run always commits.

@@ -2,6 +2,7 @@ package group_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"runtime"
 	"slices"
@@ -160,7 +161,7 @@ func TestAStopExhaustsNoRecord(t *testing.T) {
 	})
 }
 
-func TestSkipRedriven(t *testing.T) {
+func TestAGroupSkipsAQueuesRedrivenLetters(t *testing.T) {
 	run(t, 1, 1, func(t *testing.T, f *fixture) {
 		for _, name := range []string{"failed", "out"} {
 			f.createTopic(name, stele.TopicConfig{})
@@ -175,16 +176,16 @@ func TestSkipRedriven(t *testing.T) {
 			f.await("the letters", func() bool { n, _ := q.CountLetters(f.ctx); return n == len(jobs) })
 			f.OK(q.Redrive(f.ctx))
 		}
-		require.Equal(t, "a b a b c a b c", f.Text("orders"))
+		require.Equal(t, "a b a b c a b c", f.RawText("orders"))
 		for _, concurrency := range []int{1, 2} {
-			c := f.start(stele.ConsumerConfig{SkipRedriven: true, Concurrency: concurrency}, succeed)
+			c := f.start(stele.ConsumerConfig{Concurrency: concurrency}, succeed)
 			f.awaitLag(0)
 			require.ErrorIs(t, c.stop(), context.Canceled)
 			require.ElementsMatch(t, []string{"0/0", "0/1", "0/4"}, c.seen())
 			require.NoError(t, f.node().DeleteGroup(f.ctx, "g"))
 		}
 
-		c := f.join(stele.ConsumerConfig{SkipRedriven: true})
+		c := f.join(stele.ConsumerConfig{})
 		f.poll(c, 3)
 		require.NoError(t, c.Commit(f.ctx))
 		f.requireOffsets(8)
@@ -194,7 +195,7 @@ func TestSkipRedriven(t *testing.T) {
 		ctx, cancel := context.WithCancel(f.ctx)
 		ended := make(chan error)
 		go func() {
-			ended <- f.node().Transform(ctx, stele.ConsumerConfig{Group: "g", Topics: []string{"orders"}, SkipRedriven: true},
+			ended <- f.node().Transform(ctx, stele.ConsumerConfig{Group: "g", Topics: []string{"orders"}},
 				func(ctx context.Context, tx *stele.Tx, r stele.ConsumerRecord) error {
 					return tx.Produce(ctx, "out", r.Record)
 				})
@@ -203,5 +204,30 @@ func TestSkipRedriven(t *testing.T) {
 		f.await("the output", func() bool { return f.Text("out") == "a b c" })
 		cancel()
 		require.ErrorIs(t, <-ended, context.Canceled)
+	})
+}
+
+// The second group gets a letter whatever has happened to its record in a queue, and no other group gets it again.
+func TestAGroupsOwnDeadLettersAreProcessedAgain(t *testing.T) {
+	run(t, 1, 1, func(t *testing.T, f *fixture) {
+		f.createTopic("failed", stele.TopicConfig{})
+		q := f.QueueWithLetters("orders")
+		f.Write("orders", 0, feature.Words("a")...)
+		f.Redrive(q, 1)
+
+		failing := f.start(stele.ConsumerConfig{DeadLetter: "failed", MaxAttempts: 1}, func(context.Context, stele.ConsumerRecord, int) error {
+			return errors.New("out of tea")
+		})
+		f.awaitLag(0)
+		require.ErrorIs(t, failing.stop(), context.Canceled)
+		require.Equal(t, "a", f.Text("failed"))
+
+		again := f.join(stele.ConsumerConfig{Group: "again", Topics: []string{"failed"}})
+		require.Equal(t, "a", string(f.poll(again, 1)[0].Value))
+		f.pollNothing(again)
+
+		other := f.join(stele.ConsumerConfig{Group: "other"})
+		f.poll(other, 1)
+		f.pollNothing(other)
 	})
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"slices"
 	"strconv"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/access/tap"
 	"github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/topic/internal/deliver/deadletter"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/mirrorstate"
 	"github.com/stelelog/stele/topic/record"
@@ -150,7 +152,21 @@ func (p *packer) isFull(size int) bool {
 
 // add adds a record, after which the source continues at next.
 func (p *packer) add(ctx context.Context, r record.Record, next ext.Position) error {
-	p.headers = append(append(p.headers[:0], r.Headers...), record.Header{Key: headerSource, Value: p.name})
+	p.headers = append(p.headers[:0], r.Headers...)
+
+	// A redriven dead letter is normally copied, and the destination's consumers skip it as those of the source do.
+	// Only a record moves the stream's mark, so one that is left out could later be taken for lost.
+	if deadletter.IsRedriven(&r) {
+		switch {
+		case !deadletter.SkipsRedriven(&p.s.from.topic): // it may be all that is left of its key
+			p.headers = slices.DeleteFunc(p.headers, func(h record.Header) bool { return h.Key == deadletter.Redrive })
+		case !deadletter.SkipsRedriven(&p.destination): // it would replace a newer value of its key
+			p.at = next
+			return nil
+		}
+	}
+
+	p.headers = append(p.headers, record.Header{Key: headerSource, Value: p.name})
 	if p.skipped > 0 {
 		p.headers = append(p.headers, record.Header{Key: headerLost, Value: strconv.AppendUint(nil, p.skipped, 10)})
 	}

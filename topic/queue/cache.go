@@ -48,8 +48,8 @@ func (c *chunk) size() int {
 	return cap(c.data) + 4*cap(c.bounds) + 64*len(c.only)
 }
 
-func (c *chunk) add(o storage.Offset, r *topic.Record, topicName string) {
-	if queue, original, ok := redriven(r, topicName); ok {
+func (c *chunk) add(o storage.Offset, r *topic.Record) {
+	if queue, original, ok := redriven(r); ok {
 		if c.only == nil {
 			c.only = map[storage.Offset]string{}
 		}
@@ -69,7 +69,6 @@ func (s *server) readChunk(from storage.Offset, limit int) (*chunk, error) {
 	it := decoders.Get().(*topic.BatchRecords)
 	defer decoders.Put(it)
 
-	topicName := s.topicName()
 	full := false
 	for err == nil && len(data) > 0 && len(c.data) < fetchBytes && !full {
 		var b topic.Batch
@@ -83,7 +82,7 @@ func (s *server) readChunk(from storage.Offset, limit int) (*chunk, error) {
 			}
 			r := it.Record()
 			if full = len(c.data) > 0 && len(c.data)+4*len(c.bounds)+r.Size()+32 > limit; !full {
-				c.add(it.Offset(), r, topicName)
+				c.add(it.Offset(), r)
 			}
 		}
 		err = it.Err()

@@ -24,17 +24,24 @@ func lastHeader(r *topic.Record, key string) string {
 	return ""
 }
 
-// redriven reports whether Redrive appended r to this topic. If so, it returns the
-// queue that r is meant for, and the record as that queue delivers it.
-func redriven(r *topic.Record, topicName string) (queue string, original *topic.Record, ok bool) {
-	n := len(r.Headers) - 1
-	if n < 0 || r.Headers[n].Key != deadletter.Redrive {
+// redriven reports whether r is a dead letter that was sent back. If so, it returns the
+// queue that r is meant for, which may be none, and the record as that queue delivers it.
+func redriven(r *topic.Record) (queue string, original *topic.Record, ok bool) {
+	if !deadletter.IsRedriven(r) {
 		return "", nil, false
 	}
-	name, ok := bytes.CutPrefix(r.Headers[n].Value, []byte(topicName+"/"))
+
+	// Redrive adds the last header. A later one is a mirror's, and this topic's queues have had the original.
+	n := len(r.Headers) - 1
+	if r.Headers[n].Key != deadletter.Redrive {
+		return "", r, true
+	}
+
+	// The topic's name is not compared, because the topic may have been restored under another.
+	_, name, _ := bytes.Cut(r.Headers[n].Value, []byte("/"))
 	stripped := *r
 	stripped.Headers = r.Headers[:n]
-	return string(name), &stripped, ok
+	return string(name), &stripped, true
 }
 
 // buildLetters encodes the first of letters, and as many more as fit in maxBytes.

@@ -126,8 +126,8 @@ func (q *Queue) CountLetters(ctx context.Context) (n int, err error) {
 // sent; only if one of them loses a response can both count a letter.
 //
 // Each record is appended to its original partition and starts again at attempt 1.
-// The topic's other queues skip it. Readers, consumer groups and child topics see it
-// as a new record with the header stele-redrive; see SkipRedriven in group.Config and WorkConfig.
+// Only this queue gets it. Other queues, consumer groups, topic readers, Kafka clients and child
+// topics skip it. A topic.Reader, which returns every offset, shows it with the header stele-redrive.
 //
 // If the queue has no dead-letter topic, Redrive returns a *metastore.InvalidError.
 func (q *Queue) Redrive(ctx context.Context) (n int, err error) {

@@ -262,22 +262,32 @@ func TestAWorkerOutlivesGoexit(t *testing.T) {
 	})
 }
 
-func TestAChildsQueueSkipsRedrivenCopies(t *testing.T) {
+func TestAChildGetsNoRedrivenLetter(t *testing.T) {
 	withNode(t, stele.TopicConfig{}, withLetters, func(f *fixture, _ *topictest.Cluster) {
 		f.Create("child", stele.TopicConfig{})
 		require.NoError(f, f.node.Attach(f.ctx, "tasks", "child", stele.AttachConfig{}))
-		child, err := f.node.CreateQueue(f.ctx, "child", "q", stele.QueueConfig{})
+		child := *f
+		var err error
+		child.q, err = f.node.CreateQueue(f.ctx, "child", "q", withLetters) // the name of the parent's queue
 		require.NoError(f, err)
+
 		f.fail(0, feature.Words("a")...)
 		f.ok(f.q.Redrive(f.ctx))
-		f.Until("the child has both", func() bool { return f.Text("child") == "a a" })
-		for _, f.q = range []*stele.Queue{f.q, child} {
-			calls := 0
-			stop := f.working(f.q, queue.WorkConfig{SkipRedriven: true}, func(context.Context, stele.QueueMessage) error { calls++; return nil })
-			f.drained()
-			stop()
-			require.Equal(f, 1, calls)
-		}
+		f.Until("the child has passed the letter", func() bool {
+			all, err := f.node.ListAttachments(f.ctx, "tasks")
+			return err == nil && all[0].Lag == 0 && all[0].Lost == 0
+		})
+		f.produce(0, feature.Words("b")...)
+		f.Until("the child has the next record", func() bool { return strings.HasSuffix(f.RawText("child"), "b") })
+		require.Equal(f, "a b", f.RawText("child"))
+		require.Equal(f, []string{"a", "b"}, f.waitingJobs())
+		require.Equal(f, []string{"a", "b"}, child.waitingJobs())
+
+		// The child's own letters still return to it.
+		require.NoError(f, child.q.Reject(f.ctx, child.receive(2)...))
+		child.drained()
+		f.ok(child.q.Redrive(f.ctx))
+		require.Equal(f, []string{"a", "b"}, child.waitingJobs())
 	})
 }
 

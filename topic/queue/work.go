@@ -9,7 +9,6 @@ import (
 
 	"github.com/stelelog/stele/internal/drain"
 	"github.com/stelelog/stele/internal/invalid"
-	"github.com/stelelog/stele/topic/internal/deliver/deadletter"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
@@ -20,9 +19,6 @@ type WorkConfig struct {
 	// Drain is how long running handlers may continue after the context has ended, from 1 ms to
 	// 7 days. The default is 10 seconds.
 	Drain time.Duration
-	// SkipRedriven acknowledges, without calling the handler, the copies that a child topic gets when dead
-	// letters of its parent are redriven. The queue's own redriven letters are still handled.
-	SkipRedriven bool
 	// Prefetch is how many messages may be leased in addition to Workers, from 0, the default, to 4,096.
 	// Handlers then wait neither for leases nor for acknowledgements, which speeds up jobs that take
 	// less than 25 ms. Only such jobs make the number grow towards this limit.
@@ -73,9 +69,6 @@ func (q *Queue) Work(ctx context.Context, cfg WorkConfig, handle func(context.Co
 		all.Go(func() error {
 			return drain.Run(stop, grace, func(ctx context.Context, gate *drain.Gate) error {
 				err := q.run(ctx, func(ctx context.Context, m Message) error {
-					if cfg.SkipRedriven && deadletter.IsRedriven(&m.Record) {
-						return nil
-					}
 					return gate.Call(ctx, func() error {
 						return q.service.handler.DoApart(func() error { return handle(ctx, m) })
 					})

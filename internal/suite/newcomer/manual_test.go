@@ -58,11 +58,10 @@ func readTopic(ctx context.Context, node *watchedNode, fmt *console) error {
 
 func consume(ctx context.Context, node *watchedNode, fmt *console) error {
 	consumer, err := node.NewConsumer(ctx, stele.ConsumerConfig{
-		Group:        "billing",
-		Topics:       []string{"orders"},
-		SkipRedriven: true,
-		DeadLetter:   "billing-failed", // an existing topic
-		MaxAttempts:  100,              // retry for over an hour; the default of 5 takes 15 s
+		Group:       "billing",
+		Topics:      []string{"orders"},
+		DeadLetter:  "billing-failed", // an existing topic
+		MaxAttempts: 100,              // retry for over an hour; the default of 5 takes 15 s
 	})
 	if err != nil {
 		return err

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 	"github.com/stelelog/stele/topic/record"
@@ -24,7 +25,7 @@ const (
 	Attempts  = "stele-attempts"
 	Reason    = "stele-reason"
 	Error     = "stele-error"
-	Redrive   = "stele-redrive" // topic/queue; that topic's other queues skip the record
+	Redrive   = "stele-redrive" // topic/queue; every other consumer skips the record
 )
 
 // ErrPermanent matches the error of a handler whose record is not to be retried.
@@ -43,6 +44,11 @@ type Postponement interface {
 func IsRedriven(r *record.Record) bool {
 	return slices.ContainsFunc(r.Headers, func(h record.Header) bool { return h.Key == Redrive })
 }
+
+// SkipsRedriven reports whether the consumers of t pass over the records that IsRedriven selects. Those of a
+// compacted topic do not, because such a record may have replaced the original. It has one only if it was
+// compacted after the redrive, or was a child topic or a mirror's destination up to release 0.12.0.
+func SkipsRedriven(t *metastore.Topic) bool { return !t.HasGaps() }
 
 // An Origin describes the failure of a record.
 type Origin struct {
