@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/deliver/fetch"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/groupstate"
 )
@@ -300,7 +301,7 @@ func (c *call) offsetFetch(ctx context.Context, req *kmsg.OffsetFetchRequest, re
 		req.Topics = c.committedPartitions(ctx, g)
 	}
 
-	var stored []storedOffset
+	var stored, starts []storedOffset
 	seen := map[topic.TopicPartition]bool{} // each answer may have 4 KiB of metadata
 	for _, in := range req.Topics {
 		var t *metastore.Topic
@@ -327,13 +328,17 @@ func (c *call) offsetFetch(ctx context.Context, req *kmsg.OffsetFetchRequest, re
 			if failed == nil {
 				at = committed(g, t, index)
 			}
-			if !at.Position.IsOldest() {
-				stored = append(stored, storedOffset{
-					partition:   ext.Partition{Incarnation: t.Incarnation, Index: uint32(index)},
-					position:    at.Position,
-					topicAt:     len(resp.Topics),
-					partitionAt: len(out.Partitions),
-				})
+			offset := storedOffset{
+				place:       fetch.Place{Topic: t, Index: uint32(index)},
+				position:    at.Position,
+				topicAt:     len(resp.Topics),
+				partitionAt: len(out.Partitions),
+			}
+			switch {
+			case !at.Position.IsOldest():
+				stored = append(stored, offset)
+			case at.Position.IsChosenOldest():
+				starts = append(starts, offset)
 			}
 
 			out.Partitions = append(out.Partitions, kmsg.OffsetFetchResponseTopicPartition{
@@ -347,11 +352,12 @@ func (c *call) offsetFetch(ctx context.Context, req *kmsg.OffsetFetchRequest, re
 		resp.Topics = append(resp.Topics, out)
 	}
 	c.resumeOffsets(ctx, resp, stored)
+	c.findStarts(ctx, resp, starts)
 }
 
 // A storedOffset is a group's position in a partition, and its place in an OffsetFetch response.
 type storedOffset struct {
-	partition            ext.Partition
+	place                fetch.Place
 	position             ext.Position
 	topicAt, partitionAt int
 }
@@ -362,23 +368,61 @@ func (c *call) resumeOffsets(ctx context.Context, resp *kmsg.OffsetFetchResponse
 	var partitions []ext.Partition
 	var positions []ext.Position
 	for _, s := range stored {
-		partitions = append(partitions, s.partition)
+		partitions = append(partitions, s.place.Partition())
 		positions = append(positions, s.position)
 	}
 
 	for i, err := range c.resume(ctx, partitions, positions) {
-		out := &resp.Topics[stored[i].topicAt].Partitions[stored[i].partitionAt]
+		stored[i].answer(resp, positions[i].Offset, err)
+	}
+}
+
+// findStarts answers with the first offset of each partition in which the group was told to begin at the
+// oldest record. Without an offset, most clients would begin at the end.
+func (c *call) findStarts(ctx context.Context, resp *kmsg.OffsetFetchResponse, starts []storedOffset) {
+	if len(starts) == 0 {
+		return
+	}
+
+	ctx, cancel := withTimeout(ctx, 2*electionWait)
+	defer cancel()
+
+	offsets := make([]storage.Offset, len(starts))
+	errs := make([]error, len(starts))
+	fetch.Gather(len(starts), func(i int) {
+		place := starts[i].place
+		offsets[i], _, errs[i] = c.host.Open(place.Topic, place.Index).Bounds(ctx)
+	})
+
+	for i, s := range starts {
 		switch {
-		case err == nil:
-			out.Offset = int64(positions[i].Offset)
-		case resp.Version >= 7: // the only code of a partition that Java's consumer and franz-go retry
-			out.Offset = offsetWithheld
-			out.ErrorCode = errUnstableOffsetCommit
-		default: // older clients retry the codes of the group
-			out.Offset = -1
-			out.ErrorCode = groupCodeOf(err)
-			resp.ErrorCode = out.ErrorCode
+		case errs[i] == nil:
+			s.answer(resp, offsets[i], nil)
+
+		// An error would keep the client from its other partitions too. This one was complete when the group was
+		// moved, or is lost permanently, so the position is as good as a commit of offset 0.
+		case s.position == ext.OldestUpTo(0), errors.Is(errs[i], topic.ErrLost):
+			s.answer(resp, 0, nil)
+
+		default:
+			s.answer(resp, 0, errNoEpoch)
 		}
+	}
+}
+
+// answer puts an offset in its place in the response, or withholds it if err is not nil.
+func (s storedOffset) answer(resp *kmsg.OffsetFetchResponse, offset storage.Offset, err error) {
+	out := &resp.Topics[s.topicAt].Partitions[s.partitionAt]
+	switch {
+	case err == nil:
+		out.Offset = int64(offset)
+	case resp.Version >= 7: // the only code of a partition that Java's consumer and franz-go retry
+		out.Offset = offsetWithheld
+		out.ErrorCode = errUnstableOffsetCommit
+	default: // older clients retry the codes of the group
+		out.Offset = -1
+		out.ErrorCode = groupCodeOf(err)
+		resp.ErrorCode = out.ErrorCode
 	}
 }
 
@@ -402,7 +446,7 @@ func (c *call) committedPartitions(ctx context.Context, g *groupstate.Group) (to
 
 		out := kmsg.OffsetFetchRequestTopic{Topic: t.Name}
 		for _, s := range stored.Slots {
-			if s.Committed() {
+			if s.Committed() || s.Position.IsChosenOldest() {
 				out.Partitions = append(out.Partitions, int32(s.Index))
 			}
 		}

@@ -25,7 +25,14 @@ func OldestUpTo(limit storage.Offset) Position {
 	return Position{Mark: Mark{Offset: -1}, Guard: NoKeys + GuardFrom(limit)}
 }
 
-// IsOldest reports whether p is Oldest or OldestUpTo.
+// ChosenOldest is Oldest for a group that was told to begin there, in a partition whose limit is not known.
+// A group's Oldest also stands for "no offset". Only OffsetFetch of package kafka tells the two apart.
+func ChosenOldest() Position { return Position{Mark: Mark{Offset: -1}, Guard: NoKeys} }
+
+// IsChosenOldest reports whether p is ChosenOldest or OldestUpTo.
+func (p Position) IsChosenOldest() bool { return p.IsOldest() && p.Guard >= NoKeys }
+
+// IsOldest reports whether p is Oldest, ChosenOldest or OldestUpTo.
 func (p Position) IsOldest() bool { return p.Offset < 0 }
 
 // Limit returns the argument of OldestUpTo, if that made p.
