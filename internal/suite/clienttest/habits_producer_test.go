@@ -139,7 +139,7 @@ func TestAFailureThatNoCallbackReceivesIsReported(t *testing.T) {
 		}
 		virtual.Sleep(100 * time.Millisecond)
 		h.Heal()
-		require.NoError(h, p.Flush(h.Ctx))
+		require.ErrorContains(h, p.Flush(h.Ctx), "200 record(s) failed")
 		require.EqualValues(h, 200, lost())
 
 		lines := h.callerLog.FilterMessageSnippet("has no callback").All()

@@ -63,7 +63,7 @@ func (q *queue) ackSyncedLocked(out []completion) []completion {
 // endAcked frees a call that was acknowledged early, and reports its failure, if any.
 func (q *queue) endAcked(e completion) {
 	if e.err != nil {
-		q.p.pool.reportLoss("acknowledged records may be lost", q.topic, e.call.acked, e.err,
+		q.p.reportLoss("acknowledged records may be lost", q.topic, e.call.acked, e.err,
 			zap.Uint32("partition", q.Partition), zap.Stringer("acks", q.p.cfg.Acks))
 	}
 	e.call.free()

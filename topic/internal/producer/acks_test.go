@@ -87,7 +87,7 @@ func TestAcksNoneCountsLostRecords(t *testing.T) {
 		require.NoError(t, err)
 		_, err = p.Produce(t.Context(), "orders", r)
 		require.ErrorAs(t, err, new(*topic.BufferFullError))
-		require.NoError(t, p.Close(t.Context()))
+		require.ErrorContains(t, p.Close(t.Context()), "3 record(s) failed")
 		require.EqualValues(t, 3, n.Topics.Stats().Lost)
 	})
 }

@@ -38,10 +38,24 @@ func (pool *Pool) Finish(ctx context.Context) {
 	}
 }
 
-// Undelivered returns an error that counts the records which have failed since Finish was first called, or
-// nil. The count is complete after Abort.
+// Undelivered returns an error that counts the records which have failed since Finish was first called. The count
+// is complete after Abort. If there are none, it returns what Close would for one of the host's open producers, or nil.
 func (pool *Pool) Undelivered() error {
-	f := &pool.finish
+	if err := pool.finish.failures(); err != nil {
+		return err
+	}
+
+	// The host may leave it to the shutdown to close its producers.
+	for _, p := range pool.all() {
+		if err := p.unreported.peek(); err != nil && p.ofHost.Load() {
+			return err
+		}
+	}
+	return nil
+}
+
+// failures returns an error that counts the failed records, or nil.
+func (f *finish) failures() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 

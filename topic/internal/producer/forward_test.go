@@ -276,7 +276,7 @@ func TestFailedCollectIsUnknown(t *testing.T) {
 		})
 		p := rig.NewProducer(t, n, topic.ProducerConfig{Anonymous: true, Acks: topic.AcksLeader})
 		p.ProduceAsync(t.Context(), "orders", rig.Record("once"), noError(t))
-		require.NoError(t, p.Close(t.Context()))
+		require.ErrorIs(t, p.Close(t.Context()), raftlog.ErrOutcomeUnknown)
 		rig.Pass(100 * time.Millisecond)
 		require.Equal(t, []string{"once"}, n.Dump("orders", 0))
 		require.EqualValues(t, 1, n.Topics.Stats().Lost)

@@ -10,6 +10,8 @@ import (
 
 	"github.com/stelelog/stele/internal/labeled"
 	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // lossReportInterval is the pause after which a topic's next loss is reported, whatever its total is.
@@ -36,12 +38,61 @@ func (l *losses) add(n uint64, now time.Time) (total uint64, due bool) {
 	return l.total, due
 }
 
-// reportLoss counts, logs and lists n records whose failure no caller receives.
-func (pool *Pool) reportLoss(message, topic string, n int, cause error, fields ...zap.Field) {
-	env := &pool.env
+// unreported holds the failures of one producer that no callback has received, until Flush or Close returns them.
+type unreported struct {
+	mu      sync.Mutex
+	records int
+	topic   string // of the first failure
+	cause   error  // the first failure
+}
+
+func (u *unreported) add(topic string, n int, cause error) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+
+	if u.records == 0 {
+		u.topic = topic
+		u.cause = cause
+	}
+	u.records += n
+}
+
+// peek returns an error that describes the failures, or nil if there are none.
+func (u *unreported) peek() error {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	return u.errLocked()
+}
+
+// take is like peek, but also forgets the failures.
+func (u *unreported) take() error {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+
+	err := u.errLocked()
+	u.records = 0
+	u.cause = nil
+	return err
+}
+
+func (u *unreported) errLocked() error {
+	if u.records == 0 {
+		return nil
+	}
+
+	// Other records may have been written, so neither Retry nor Refused would be true.
+	return raftlog.Unknown(fmt.Errorf("topic: %d record(s) failed and no callback received the error; the first was for %q: %w",
+		u.records, u.topic, wire.WithoutOutcome(u.cause)))
+}
+
+// reportLoss counts, logs and lists n records whose failure no caller receives, and keeps it for Flush and Close.
+func (p *Producer) reportLoss(message, topic string, n int, cause error, fields ...zap.Field) {
+	p.unreported.add(topic, n, cause)
+
+	env := p.env
 	env.Stats.Lost.Add(uint64(n))
 
-	total, due := pool.losses.Get(labeled.Key{Topic: topic}).add(uint64(n), time.Now())
+	total, due := p.pool.losses.Get(labeled.Key{Topic: topic}).add(uint64(n), time.Now())
 	if !due {
 		return
 	}
@@ -54,6 +105,6 @@ func (pool *Pool) reportLoss(message, topic string, n int, cause error, fields .
 // withoutCallback takes the result of an asynchronous call that has no callback.
 func (p *Producer) withoutCallback(topic string, err error) {
 	if err != nil {
-		p.pool.reportLoss("ProduceAsync failed and has no callback", topic, 1, err)
+		p.reportLoss("ProduceAsync failed and has no callback", topic, 1, err)
 	}
 }

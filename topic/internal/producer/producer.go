@@ -110,6 +110,8 @@ type Producer struct {
 
 	wantsOutputs func() bool // see WantOutputsIf; may be nil
 
+	unreported unreported
+
 	forwards atomic.Bool  // all nodes understand forward requests
 	ofHost   atomic.Bool  // see GiveToHost
 	advanced atomic.Int64 // time of the last success of any queue, in Unix nanoseconds
@@ -121,7 +123,7 @@ type Producer struct {
 		links         map[storage.NodeID]*link
 		views         map[string]*topicView
 		queues        map[queueKey]*queue       // open queues
-		callingBack   map[*queue]bool           // queues with a callback goroutine
+		callingBack   map[*queue]bool           // queues with a callback goroutine, or closed ones with results to deliver
 		callbacksDone notify.Signal             // callingBack became empty
 		spent         map[wire.Address]identity // producer IDs and epochs that closed queues have used
 		identity      identity
@@ -186,7 +188,10 @@ func (p *Producer) Flush(ctx context.Context) error {
 	if err := request.Interrupted(ctx, p.env.Life); err != nil {
 		return request.Explain(ctx, err, "flush")
 	}
-	return request.Explain(ctx, p.flush(ctx), "flush")
+	if err := p.flush(ctx); err != nil {
+		return request.Explain(ctx, err, "flush")
+	}
+	return p.unreported.take()
 }
 
 func (p *Producer) flush(ctx context.Context) error {
@@ -218,14 +223,21 @@ func (p *Producer) Close(ctx context.Context) error {
 
 	err := p.buffer.empty(ctx, p.lifetime)
 	p.abort(record.ErrClosed)
-	if told := p.awaitCallbacks(ctx); told != nil {
-		return cmp.Or(err, told) // it stays in the pool, which waits for its callbacks
-	}
 
-	p.pool.mu.Lock()
-	defer p.pool.mu.Unlock()
-	delete(p.pool.mu.producers, p)
-	return err
+	told := p.awaitCallbacks(ctx)
+	if told == nil { // otherwise it stays in the pool, which waits for its callbacks
+		p.pool.mu.Lock()
+		delete(p.pool.mu.producers, p)
+		p.pool.mu.Unlock()
+	}
+	err = cmp.Or(err, told)
+
+	// An interrupted Close is usually the last call, so it must not hide an earlier failure.
+	lost := p.unreported.take()
+	if err != nil && lost != nil {
+		return raftlog.Unknown(fmt.Errorf("%w; %w", wire.WithoutOutcome(err), lost))
+	}
+	return cmp.Or(err, lost)
 }
 
 // abort stops the producer and fails its pending calls.

@@ -378,7 +378,7 @@ func TestCallbacks(t *testing.T) {
 			synctest.Wait()
 			_, err := p.Produce(t.Context(), "orders", rig.Record("after"))
 			require.NoError(t, err)
-			require.NoError(t, p.Close(t.Context()))
+			require.ErrorIs(t, p.Close(t.Context()), metastore.ErrTopicNotFound)
 		}
 		require.Equal(t, 6, logs.Len())
 		for _, l := range logs.All() {

@@ -386,6 +386,7 @@ func (q *queue) dropLocked() {
 	defer p.mu.Unlock()
 	q.over.Store(true)
 	delete(p.mu.queues, queueKey{q.Address, q.queueKind})
+	p.mu.callingBack[q] = true // Flush and Close must find it until unlock has passed on its last failures
 	if spent := q.mu.identity; spent.id != 0 {
 		spent.used = true
 		p.mu.spent[q.Address] = spent
