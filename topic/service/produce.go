@@ -34,19 +34,25 @@ type sharedProducer struct {
 }
 
 // flushWithin reports whether all records have had their results within limit. It leaves the producer open.
-func (p *sharedProducer) flushWithin(limit time.Duration) bool {
+// lost is the failure that no callback has received, which Flush returns only once.
+func (p *sharedProducer) flushWithin(limit time.Duration) (flushed bool, lost error) {
 	p.mu.Lock()
 	producer := p.producer
 	p.mu.Unlock()
 	if producer == nil {
-		return true
+		return true, nil
 	}
 
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
 
+	err := producer.Flush(ctx)
+	if errors.Is(err, raftlog.ErrOutcomeUnknown) {
+		return true, err
+	}
+
 	// Flush also fails if the node has ended, which has given each record its result.
-	return !errors.Is(producer.Flush(ctx), context.DeadlineExceeded)
+	return !errors.Is(err, context.DeadlineExceeded), nil
 }
 
 func (p *sharedProducer) close(ctx context.Context) error {

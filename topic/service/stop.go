@@ -44,10 +44,11 @@ func (s *Service) Stop(ctx context.Context) error {
 
 	// Closing the producer with an ended context would discard its records.
 	if ctx.Err() != nil {
-		if !s.producer.flushWithin(stopGrace) {
+		flushed, lost := s.producer.flushWithin(stopGrace)
+		if !flushed {
 			return fmt.Errorf("service: the producer still has pending records: %w", raftlog.UnknownCause(ctx))
 		}
-		return nil
+		return lost
 	}
 	return s.producer.close(ctx)
 }
