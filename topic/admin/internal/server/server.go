@@ -206,8 +206,13 @@ func (s *Server) closeProducers(ctx context.Context) error {
 	defer cancel()
 	var err error
 	for _, p := range producers {
-		if p != nil {
-			err = errors.Join(err, p.Close(ctx))
+		if p == nil {
+			continue
+		}
+
+		// Close also returns the old losses of clients that chose weak acks, which are no failure of this stop.
+		if failed := p.Close(ctx); ctx.Err() != nil {
+			err = errors.Join(err, failed)
 		}
 	}
 	return err
