@@ -68,7 +68,7 @@ func TestDeadLettersOneByOne(t *testing.T) {
 			require.Equal(h, []int64{step.waiting, 6}, []int64{int64(*status.WaitingLetters), status.DeadLettered}, step.request)
 		}
 		require.Equal(h, "a:red b:red c:dis d:dis e:red f:dis", list("all=true"))
-		require.Equal(h, "a b c d e f b e a", h.Text("t"))
+		require.Equal(h, "a b c d e f b e a", h.RawText("t"))
 
 		for _, request := range []string{
 			"discard", "discard?all=true&key=a", "discard?offset=2&error=500", "discard?offset=1", "discard?offset=6", "redrive?offset=2", "redrive?offset=1&key=b", "redrive?key=",

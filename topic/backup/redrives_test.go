@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -10,6 +11,16 @@ import (
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 )
+
+// logged is like values, but includes the redriven letters.
+func (s *site) logged(name string) (all []int) {
+	s.Helper()
+	for _, r := range s.ReadRaw(name) {
+		all = append(all, number(r))
+	}
+	slices.Sort(all)
+	return all
+}
 
 // Of four letters, one is redriven and one discarded. Then either topic or both are lost.
 func TestSettledLettersStaySettled(t *testing.T) {
@@ -36,7 +47,7 @@ func TestSettledLettersStaySettled(t *testing.T) {
 				q = s.queue("jobs", cfg)
 				require.ErrorContains(t, feature.ErrOf(q.RedriveLetter(s.ctx, 3)), "not discarded")
 				s.ok(q.Redrive(s.ctx))
-				require.Equal(t, []int{0, 0, 1, 1, 2, 2, 3}, s.values("jobs"))
+				require.Equal(t, []int{0, 0, 1, 1, 2, 2, 3}, s.logged("jobs"))
 			})
 		})
 	}
@@ -76,7 +87,7 @@ func TestTheReleasedFormatReturnsOnceNoLetterWaits(t *testing.T) {
 				n, err := s.queue("jobs", cfg).Redrive(s.ctx)
 				require.NoError(t, err)
 				require.Zero(t, n)
-				require.ElementsMatch(t, []int{0, 1, 2, 2, 3}, s.values("jobs"))
+				require.ElementsMatch(t, []int{0, 1, 2, 2, 3}, s.logged("jobs"))
 			})
 		})
 	}

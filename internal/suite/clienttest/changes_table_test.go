@@ -569,7 +569,7 @@ func queueChanges() []change {
 			name:  "Queue.Redrive",
 			setup: (*trial).failJob,
 			do:    func(w *trial, ctx context.Context, n *stele.Node) error { return one(w.queue(n).Redrive(ctx)) },
-			done:  func(w *trial) bool { return w.noLetters() && w.Text(w.name) == "x x" },
+			done:  func(w *trial) bool { return w.noLetters() && w.RawText(w.name) == "x x" },
 		},
 		{
 			name:  "Queue.RedriveIf",
@@ -577,7 +577,7 @@ func queueChanges() []change {
 			do: func(w *trial, ctx context.Context, n *stele.Node) error {
 				return one(w.queue(n).RedriveIf(ctx, anyLetter))
 			},
-			done: func(w *trial) bool { return w.noLetters() && w.Text(w.name) == "x x" },
+			done: func(w *trial) bool { return w.noLetters() && w.RawText(w.name) == "x x" },
 		},
 		{
 			name:  "Queue.RedriveLetter",
@@ -585,7 +585,7 @@ func queueChanges() []change {
 			do: func(w *trial, ctx context.Context, n *stele.Node) error {
 				return affirmed(w.queue(n).RedriveLetter(ctx, 0))
 			},
-			done: func(w *trial) bool { return w.noLetters() && w.Text(w.name) == "x x" },
+			done: func(w *trial) bool { return w.noLetters() && w.RawText(w.name) == "x x" },
 		},
 		{
 			name:  "Queue.DiscardIf",
@@ -593,13 +593,13 @@ func queueChanges() []change {
 			do: func(w *trial, ctx context.Context, n *stele.Node) error {
 				return one(w.queue(n).DiscardIf(ctx, anyLetter))
 			},
-			done: func(w *trial) bool { return w.noLetters() && w.Text(w.name) == "x" },
+			done: func(w *trial) bool { return w.noLetters() && w.RawText(w.name) == "x" },
 		},
 		{
 			name:  "Queue.DiscardLetter",
 			setup: (*trial).failJob,
 			do:    func(w *trial, ctx context.Context, n *stele.Node) error { return w.queue(n).DiscardLetter(ctx, 0) },
-			done:  func(w *trial) bool { return w.noLetters() && w.Text(w.name) == "x" },
+			done:  func(w *trial) bool { return w.noLetters() && w.RawText(w.name) == "x" },
 		},
 	}
 }

@@ -126,8 +126,8 @@ func (f *limited) refused(err error) {
 func (f *limited) holds(topic string, want ...stele.Record) {
 	f.Helper()
 	f.Until(topic+" has all records", func() bool { return int(must(f.Current().Offsets(f.Ctx, topic))[0].End) >= len(want) })
-	same := func(a stele.Record, b stele.TopicRecord) bool { return bytes.Equal(a.Value, b.Value) }
-	require.True(f, slices.EqualFunc(want, f.Read(topic), same), "%s has other records", topic)
+	same := func(a, b stele.Record) bool { return bytes.Equal(a.Value, b.Value) }
+	require.True(f, slices.EqualFunc(want, f.ReadRaw(topic), same), "%s has other records", topic)
 }
 
 func TestLimitRefusesARecordAndTheProducerGoesOn(t *testing.T) {

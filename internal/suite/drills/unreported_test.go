@@ -110,7 +110,7 @@ var unreportedDrills = []drill{{
 		return node, func() {
 			switches := printed(t, node, "dead_letters_waiting", "queue configure")
 			mustRun(t, node, switches[0], printed(t, node, "dead_letters_waiting", "queue redrive")[0], switches[1])
-			require.Equal(t, "a late", f.Text("t"))
+			require.Equal(t, "a late", f.RawText("t"))
 		}
 	},
 }}

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/pipenet"
 	"github.com/stelelog/stele/topic/kv"
 	"github.com/stelelog/stele/topic/queue"
@@ -47,7 +48,7 @@ func redriving(c *cluster) work {
 			require.Zero(c.t, must(jobs.CountLetters(c.call()))(c))
 
 			copies := map[string]int{}
-			for _, r := range c.read(c.app, "jobs") {
+			for _, r := range feature.On(c.t, c.app).ReadRaw("jobs") {
 				copies[string(r.Value)]++
 			}
 			for _, letter := range c.read(c.app, "dead") {

@@ -56,7 +56,13 @@ func (a *acksWorkload) write(c *client) {
 					unflushed = append(unflushed, w)
 				}
 			}
-			flushed := c.effectOf(c.call(producer.Flush)) == happened
+			flushed := c.effectOf(c.call(func(ctx context.Context) error {
+				// This outcome reports a loss, which must not excuse the records from the checks below.
+				if err := producer.Flush(ctx); stele.OutcomeOf(err) != stele.OutcomeUnknown {
+					return err
+				}
+				return nil
+			})) == happened
 			if a.p.clocks.pastExpiry.Load() && lost() != before {
 				continue
 			}
