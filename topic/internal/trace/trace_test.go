@@ -173,7 +173,7 @@ func TestTracingNeverFailsAWrite(t *testing.T) {
 		f.OK(p.Produce(within(f.Ctx, "panic"), "small", stele.Record{}))
 		require.Equal(t, "old", string(own[0].Value), "the caller's headers are left alone")
 		var keys []string
-		for _, r := range f.Read("small") {
+		for _, r := range f.ReadRaw("small") {
 			keys = append(keys, "|")
 			for _, h := range r.Headers {
 				keys = append(keys, h.Key)
