@@ -194,6 +194,9 @@ func (p *producing) readBatch(r *bufio.Reader) (batch []line, err error) {
 		if p.stripCR {
 			text = bytes.TrimSuffix(text, []byte("\r"))
 		}
+		if p.stripCR && p.lines == 1 && bytes.IndexByte(text, '\r') >= 0 { // a file from classic Mac OS is one such line
+			p.warn("line 1 contains a carriage return, which does not end a line: if the file's lines end with CR alone, convert them to LF")
+		}
 		p.sawKey = p.sawKey || bytes.Contains(text, []byte(p.separator))
 		if err == nil && len(text) > api.MaxRecord {
 			// The key's separator is no part of the record.

@@ -164,7 +164,7 @@ func TestALineEndsWithLFOrCRLF(t *testing.T) {
 		{"", "1\n2\r\n3\r", "1\n2\n3\n"},
 		{"", "\xff\xfe4\x00\r\x00\n\x00", "4\n"},
 		{"-key-separator =", "k=v\r\n", "v\n"},
-		{"", "a\rb\r\r\n", "a\rb\r\n"},
+		{"", "1\na\rb\r\r\n", "1\na\rb\r\n"},
 		{"-strip-cr=false", "1\r\n2\r", "1\r\n2\r\n"},
 	} {
 		topic := fmt.Sprint(" -topic t", i, " ")
@@ -174,6 +174,9 @@ func TestALineEndsWithLFOrCRLF(t *testing.T) {
 		require.Equal(t, c.want, o.out("consume"+topic), "%+q", c)
 		require.Empty(t, errs)
 	}
+
+	_, _, errs := o.run(strings.NewReader("1\r2\r"), "produce -topic t0")
+	require.Contains(t, errs, "end with CR alone")
 }
 
 func TestProduceDoesNotDenyAnUnknownOutcome(t *testing.T) {
