@@ -15,7 +15,7 @@ const alonePeers = "a=127.0.0.1:7101@127.0.0.1:8101"
 
 // clusterFlags are of no use to a single node on loopback, or are given to it only when its list of peers has gone missing.
 var clusterFlags = []string{
-	"join", "peers", "listen", "observer", "disposable", "stop-wait", "trust-network",
+	"join", "peers", "listen", "observer", "disposable", "stop-wait",
 	"secret-file", "keyring-file", "cert-dir", "tls-cert",
 }
 
