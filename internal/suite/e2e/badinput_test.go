@@ -169,8 +169,10 @@ func TestAMachineThatDoesNotFit(t *testing.T) {
 		{"address in use", func(_ *testcluster.Cluster, cfg *stele.Config) {
 			cfg.Listen = busy.Addr().String()
 		}, new(*net.OpError), syscall.EADDRINUSE, stele.OutcomeRetry, []string{busy.Addr().String(), "address already in use"}},
-		{"address of another machine", func(_ *testcluster.Cluster, cfg *stele.Config) { cfg.Listen = "192.0.2.1:7942" },
-			new(*net.OpError), nil, stele.OutcomeRetry, []string{"192.0.2.1:7942"}},
+		{"address of another machine", func(_ *testcluster.Cluster, cfg *stele.Config) {
+			cfg.Listen = "192.0.2.1:7942"
+			cfg.TrustNetwork = true
+		}, new(*net.OpError), nil, stele.OutcomeRetry, []string{"192.0.2.1:7942"}},
 	} {
 		t.Run(bad.what, func(t *testing.T) {
 			cfg := localConfig(t)

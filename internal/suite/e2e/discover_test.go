@@ -140,7 +140,7 @@ func TestJoinThroughANameThatTheDialerResolves(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		m := &machines{t: t}
 		addrs := machineAddrs("n", longtest.Sizes(3, 9, 9))
-		nodes := []*stele.Node{m.open(0, stele.Config{})}
+		nodes := []*stele.Node{m.open(0, stele.Config{InitialMembers: []stele.Peer{{Name: "n0", Addr: "n0:1"}}})}
 		for i := 1; i < len(addrs); i++ {
 			var dials atomic.Int32
 			dial := func(ctx context.Context, network, addr string) (net.Conn, error) {
@@ -159,7 +159,7 @@ func TestJoinThroughANameThatTheDialerResolves(t *testing.T) {
 func TestStaleDiscoveryDoesNotHoldUpJoining(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		m := &machines{t: t}
-		m.open(0, stele.Config{})
+		m.open(0, stele.Config{InitialMembers: []stele.Peer{{Name: "n0", Addr: "n0:1"}}})
 		member := m.open(1, stele.Config{Cluster: "shop", InitialMembers: []stele.Peer{{Name: "n1", Addr: "n1:1"}}})
 
 		var calls atomic.Int32

@@ -31,7 +31,7 @@ func TestLogWithRedrives(t *testing.T) {
 		f.Until("the letters arrive", func() bool { return len(f.Read("dead")) == 3 })
 		f.OK(q.RedriveLetter(f.Ctx, 2))
 		f.OK(q.RedriveIf(f.Ctx, func(stele.QueueDeadLetter) bool { return q.DiscardLetter(f.Ctx, 1) == nil }))
-		require.Equal(f, "a b c c a", f.Text("t"))
+		require.Equal(f, "a b c c a", f.RawText("t"))
 		c.Close(0)
 
 		off, err := storage.ReadOffline(c.Member(0).FS, testcluster.Dir)
