@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/internal/quote"
 )
 
 // alonePeers is the cluster of a service that is started without a name, peers or a cluster to join.
@@ -31,7 +32,8 @@ func (o *options) checkMeantAlone(env func(string) (string, bool), environment [
 		return nil
 	}
 	return cmdline.Usagef("%s is set, but neither -peers nor -join lists a node, so this service would found a cluster of its own: "+
-		"list the cluster's nodes; to run alone on purpose, give -name a -peers %s", setting, alonePeers)
+		"list the cluster's nodes; to run alone on purpose, give %s", setting,
+		quote.Shell("-name", "a", "-peers", alonePeers, "-dir", o.node.Config.Dir)) // -name alone would select another directory
 }
 
 // clusterSetting returns the name of a setting that suggests several nodes, or "".

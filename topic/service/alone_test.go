@@ -42,6 +42,7 @@ func TestANewServiceWithoutItsPeersRefusesToRunAlone(t *testing.T) {
 
 			_, advice, _ := strings.Cut(err.Error(), "on purpose, give ")
 			require.NoError(t, parseLine(cfg, advice))
+			require.Contains(t, advice, "-dir "+cfg.Dir, "installations that already run alone keep their data")
 
 			node, err := stele.Open(t.Context(), stele.Config{Dir: cfg.Dir, Name: "a", DiskReserve: -1})
 			require.NoError(t, err)

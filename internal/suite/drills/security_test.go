@@ -90,14 +90,14 @@ var securityDrills = []drill{
 // the address that it advertises is never used.
 func forwardedPort(t *testing.T) (ask func() *stele.Node, remedy func()) {
 	cfg := stele.Config{
-		Name:           "a",
-		InitialMembers: []stele.Peer{{Name: "a", Addr: "203.0.113.7:7942"}},
-		Listen:         "127.0.0.1:0",
-		Dialer:         new(pipenet.Network).Dial,
-		Dir:            "data",
-		FS:             simfs.New(1),
-		JournalBytes:   1 << 20,
-		DiskReserve:    -1,
+		Name:         "a",
+		Listen:       "127.0.0.1:0",
+		Advertise:    "203.0.113.7:7942",
+		Dialer:       new(pipenet.Network).Dial,
+		Dir:          "data",
+		FS:           simfs.New(1),
+		JournalBytes: 1 << 20,
+		DiskReserve:  -1,
 	}
 	open := func() *stele.Node {
 		node, err := stele.Open(t.Context(), cfg)
