@@ -23,6 +23,7 @@ func TestANodeWithoutItsPeersFoundsNoCluster(t *testing.T) {
 
 		for name, cfg := range map[string]stele.Config{
 			"a name of its own":   networked(stele.Config{Name: "node-2"}),
+			"a cluster's name":    networked(stele.Config{Cluster: "shop"}),
 			"disposable":          networked(stele.Config{Disposable: true}),
 			"an empty Join":       {Join: strings.Fields("")},
 			"empty first members": {InitialMembers: []stele.Peer{}},

@@ -53,6 +53,9 @@ func (n *Flags) completeKafka() error {
 	case k.users != nil: // a login would be pointless if a client without one had every right
 	case exposure.IsLoopback(k.addr) || trusted:
 		k.anonymous = true
+	case !hasCredential: // a keyring would cut this node off from members that have none
+		return cmdline.Usagef("-kafka %s: anyone who reaches it could read and delete all topics: "+
+			"say what clients may do with -rules-file, or admit all of them with -trust-network", k.addr)
 	default:
 		return cmdline.Usagef("-kafka %s: anyone who reaches it could read and delete all topics: require a login with -keyring-file, "+
 			"or say what clients may do with -rules-file, in which the line \"* * all\" allows everything", k.addr)

@@ -83,14 +83,13 @@ var securityDrills = []drill{
 		member, client := securedPair(t, stele.Config{ServerTLS: static, ClientTLS: static}, &stele.ClientConfig{ClientTLS: static})
 		return member, client.Abort // a static certificate is replaced by a restart
 	}},
-	{code: "node_unauthenticated", subject: stele.ProblemSubject{Node: "a"}, detail: "203.0.113.7", real: true, restarting: forwardedPort},
+	{code: "node_unauthenticated", subject: stele.ProblemSubject{Node: "node-1"}, detail: "203.0.113.7", real: true, restarting: forwardedPort},
 }
 
 // forwardedPort starts a node without credentials. It listens on loopback and dials only in memory, so
 // the address that it advertises is never used.
 func forwardedPort(t *testing.T) (ask func() *stele.Node, remedy func()) {
 	cfg := stele.Config{
-		Name:         "a",
 		Listen:       "127.0.0.1:0",
 		Advertise:    "203.0.113.7:7942",
 		Dialer:       new(pipenet.Network).Dial,
