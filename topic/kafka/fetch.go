@@ -22,9 +22,6 @@ const (
 	maxReads = 16
 	// framing estimates the bytes of a response for a partition, besides its records.
 	framing = 64
-	// emptyBatchesSince is the first version of Fetch whose clients are sent batches without records. The Reader
-	// of kafka-go uses version 10, and goes back to offset 1 after such a batch.
-	emptyBatchesSince = 11
 )
 
 // A fetching is one partition of a Fetch request.
@@ -36,8 +33,6 @@ type fetching struct {
 	route route
 	bytes [2]int // its records in the response's buffer
 	need  int    // the memory that it must wait for to send its first batch, or 0
-
-	readsEmptyBatches bool // see emptyBatchesSince
 
 	from    storage.Offset // where a read begins: the client's offset, or after the counted records
 	next    storage.Offset // after the records of the last read
@@ -167,8 +162,6 @@ func (c *call) planFetch(ctx context.Context, req *kmsg.FetchRequest, resp *kmsg
 				in:    &in.Partitions[j],
 				out:   out,
 				from:  storage.Offset(in.Partitions[j].FetchOffset),
-
-				readsEmptyBatches: req.Version >= emptyBatchesSince,
 			})
 		}
 	}
@@ -222,33 +215,15 @@ func (c *call) read(ctx context.Context, p *fetching, room int, records *[]byte)
 	if p.in.FetchOffset < 0 {
 		return false, &topic.OutOfRangeError{Offset: storage.Offset(p.in.FetchOffset)}
 	}
-	if full, err = c.readPastRedriven(ctx, p, room, records); is[*topic.OutOfRangeError](err) {
+	if full, err = c.readRouted(ctx, p, room, records); is[*topic.OutOfRangeError](err) {
 		return false, c.confirmOutOfRange(ctx, p, err)
 	}
 	return full, err
 }
 
-// readPastRedriven is readRouted from p.from, but deals with a read that has only redriven dead letters. They
-// are left out, and a client that got nothing would ask for the same offset for ever.
-func (c *call) readPastRedriven(ctx context.Context, p *fetching, room int, records *[]byte) (full bool, err error) {
-	size := len(*records)
-	for from := p.from; ; from = p.next {
-		full, err = c.readRouted(ctx, p, from, room, records)
-		allSkipped := p.as.skipsRedriven && len(*records) == size && p.next > from
-		switch {
-		case err != nil || full || !allSkipped:
-			return full, err
-		case p.readsEmptyBatches && (size == 0 || room >= batchHeader):
-			*records = appendEmptyBatch(*records, from, p.next)
-			return false, nil
-		case !p.behind:
-			return false, nil
-		}
-	}
-}
-
-func (c *call) readRouted(ctx context.Context, p *fetching, from storage.Offset, room int, records *[]byte) (full bool, err error) {
+func (c *call) readRouted(ctx context.Context, p *fetching, room int, records *[]byte) (full bool, err error) {
 	reads := c.localReads
+	from := p.from
 	if p.route.changed == nil {
 		reads = c.remoteReads
 	}

@@ -15,7 +15,6 @@ import (
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/batch"
-	"github.com/stelelog/stele/topic/internal/deliver/deadletter"
 )
 
 // toKafka appends the records of native batches from an offset on to out, in at most
@@ -53,9 +52,6 @@ func (c *converter) toKafka(
 		start := len(w.out)
 		for c.walk.Reset(b); !full && c.walk.Next(); {
 			r := c.walk.Record()
-			if as.skipsRedriven && deadletter.IsRedriven(r) {
-				continue
-			}
 			if as.appendTimes {
 				r.Timestamp = time.UnixMilli(b.Stamp())
 			}
@@ -79,21 +75,6 @@ func (c *converter) toKafka(
 
 	w.close()
 	return w.out, full, nil
-}
-
-// appendEmptyBatch appends a batch without records that covers the offsets from from up to end, as Kafka's
-// compaction leaves them. A client continues after it.
-func appendEmptyBatch(out []byte, from, end storage.Offset) []byte {
-	w := batchWriter{
-		out:    append(out, make([]byte, batchHeader)...),
-		start:  len(out),
-		base:   from,
-		last:   end - 1,
-		first:  noTimestamp,
-		newest: noTimestamp,
-	}
-	w.close()
-	return w.out
 }
 
 // A batchWriter encodes Kafka record batches. Offsets may have gaps,

@@ -13,7 +13,6 @@ import (
 
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/deliver/deadletter"
 )
 
 // A topic's Kafka configurations are stored as they were sent, in TopicConfig.Properties.
@@ -403,9 +402,8 @@ func quorum(replicas int) int { return replicas/2 + 1 }
 
 // A presentation is how a client gets a topic's records.
 type presentation struct {
-	appendTimes   bool // in place of the timestamps
-	codec         int  // for the batches that are stored compressed
-	skipsRedriven bool // dead letters that were sent back to a queue are left out
+	appendTimes bool // in place of the timestamps
+	codec       int  // for the batches that are stored compressed
 }
 
 // presentationOf chooses gzip, which every client reads at every version of Fetch, unless the client
@@ -413,11 +411,7 @@ type presentation struct {
 // result. Version 10 admits zstd, but kafkajs and kafka-python use it without having that codec.
 func presentationOf(t *metastore.Topic, readsSnappy bool) presentation {
 	o := storedOverrides(t.Config)
-	as := presentation{
-		appendTimes:   o.value(timestampType) == logAppendTime,
-		codec:         codecGzip,
-		skipsRedriven: deadletter.SkipsRedriven(t),
-	}
+	as := presentation{appendTimes: o.value(timestampType) == logAppendTime, codec: codecGzip}
 	switch codec := o.value(compressionType); {
 	case codec == "uncompressed":
 		as.codec = codecNone

@@ -32,34 +32,3 @@ func TestAConsumerThatResetsToLatestBeginsWhereItsGroupWasTold(t *testing.T) {
 		require.Len(t, client.PollFetches(ctx).Records(), 5, group)
 	}
 }
-
-// Each client meets the letters at the end of the partition, where no record follows them yet.
-func TestConsumersSkipRedrivenLetters(t *testing.T) {
-	t.Parallel()
-	for _, client := range clients {
-		t.Run(client.name, func(t *testing.T) {
-			t.Parallel()
-			c := start(t, 1)
-			c.create("orders", stele.TopicConfig{})
-			f := feature.On(t, c.Node(0))
-			q := f.QueueWithLetters("orders")
-			c.produce("orders", feature.Words("a b c")...)
-
-			ctx, stop := context.WithCancel(c.ctx)
-			defer stop()
-			var values []string
-			require.NoError(t, client.consume(t, ctx, c.addrs, "orders", "g", func(v string) {
-				values = append(values, v)
-				if len(values) == 3 {
-					f.Redrive(q, 3)
-					time.Sleep(time.Second) // the client fetches in the background, and should get nothing
-					c.produce("orders", feature.Words("d")...)
-				}
-				if len(values) == 4 {
-					stop()
-				}
-			}))
-			require.Equal(t, []string{"a", "b", "c", "d"}, values)
-		})
-	}
-}
