@@ -198,6 +198,14 @@ func TestPruneLogsTheUndoOfEachGroup(t *testing.T) {
 	})
 }
 
+func TestTheConfirmationsOfAGroupsBatchesAreNotAudited(t *testing.T) {
+	withHost(t, func(h *host) {
+		status, _ := h.do("POST /groups/g/confirm?batch=unknown", bearer)
+		require.Equal(h, 421, status, "the operation has run")
+		require.Zero(h, h.audit.FilterField(zap.String("operation", "confirmBatch")).Len())
+	})
+}
+
 // A form would have to pass on the listing of its dry run.
 func TestTheConsoleDoesNotPrune(t *testing.T) {
 	withHost(t, func(h *host) {

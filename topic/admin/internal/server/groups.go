@@ -52,7 +52,7 @@ func groupOps() []declaration {
 			needs(auth.Read, onTopics(permit.View, "topic")),
 		unary("confirmBatch", "POST /groups/{group}/confirm", Change, (*Server).confirmBatch,
 			"let the node commit a batch of consumeGroup, and send the next\nAny other node responds with status 421.").
-			op().needs(auth.Read),
+			op().needs(auth.Read).withoutAudit(),
 		yields[api.AnswerError](streaming("transformGroup", "POST /groups/{group}/transform", Change, ndjson, (*Server).transformGroup,
 			"copy records to other topics exactly once, as a member")).
 			needs(auth.Read, onTopics(permit.View, "topic"), onTopics(auth.Write, "to")),

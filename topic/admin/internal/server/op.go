@@ -55,7 +55,14 @@ type Op struct {
 	stream func(*Server, context.Context, http.ResponseWriter, *http.Request, any) error
 	plain  func(*Server) http.Handler // takes any parameters
 
-	namesAll bool // see namingAll
+	namesAll  bool // see namingAll
+	unaudited bool // see withoutAudit
+}
+
+// withoutAudit leaves a frequent step of another, audited operation out of the audit log. A denial is still logged.
+func (o *Op) withoutAudit() *Op {
+	o.unaudited = true
+	return o
 }
 
 // A Form describes the console's form for an operation.
@@ -332,7 +339,7 @@ func (s *Server) perform(
 	if o.HasEffect() { // logged first, so that the old values survive a crash
 		effect = s.effectBefore(ctx, o, in, timeout)
 	}
-	if o.Access > Describe {
+	if o.Access > Describe && !o.unaudited {
 		fields = append(fields, zap.String("target", o.target(values, body)), zap.Uint64("request", s.requests.Add(1)))
 		s.log.Info("request started", s.withEffectField(r, fields, effect)...)
 		defer func() {
