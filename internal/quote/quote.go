@@ -63,7 +63,7 @@ func shellWord(word string) string {
 // literalPrefix returns how many bytes at the start of text can stand between single quotes.
 func literalPrefix(text string) int {
 	beforeBackquote, _, _ := strings.Cut(text, "`")
-	return printablePrefix(beforeBackquote)
+	return prefixOf(beforeBackquote, strconv.IsPrint) // a paste may turn any other space into a plain one
 }
 
 // encodedPrefix returns how many bytes at the start of text one printf must produce. They include
@@ -85,7 +85,7 @@ func encodedPrefix(text string) (n int) {
 // The escapes of the characters that JSON allows in a string are those of JSON, so a line of JSON
 // keeps its meaning.
 func Terminal(text string) string {
-	n := printablePrefix(text)
+	n := prefixOf(text, isHarmless)
 	if n == len(text) {
 		return text
 	}
@@ -103,19 +103,22 @@ func Terminal(text string) string {
 		}
 
 		text = text[n+size:]
-		n = printablePrefix(text)
+		n = prefixOf(text, isHarmless)
 	}
 	return out.String() + text
 }
 
-// printablePrefix returns how many bytes at the start of text are printable UTF-8.
-func printablePrefix(text string) int {
+// isHarmless reports whether r belongs to ordinary text. Emoji and Persian words contain the two joiners.
+func isHarmless(r rune) bool { return strconv.IsGraphic(r) || r == '\u200c' || r == '\u200d' }
+
+// prefixOf returns how many bytes at the start of text are valid UTF-8 of allowed characters.
+func prefixOf(text string, allowed func(rune) bool) int {
 	for i, r := range text {
 		if ' ' <= r && r <= '~' {
 			continue
 		}
 		invalid := r == utf8.RuneError && !strings.HasPrefix(text[i:], "\ufffd")
-		if invalid || !strconv.IsPrint(r) {
+		if invalid || !allowed(r) {
 			return i
 		}
 	}

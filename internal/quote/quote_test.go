@@ -88,3 +88,8 @@ func TestAWriterKeepsTheLayoutWhereverItsInputIsSplit(t *testing.T) {
 		require.Equal(t, "é\t😀"+`\x1b\u009b\xe2\x80`+"\n注\n", out.String(), "in pieces of %d bytes", size)
 	}
 }
+
+func TestSpacesAndJoinersOfOrdinaryTextStay(t *testing.T) {
+	const text = "web\u00a0x \u3000 \U0001f469\u200d\U0001f4bb \u0645\u06cc\u200c\u0631\u0648\u0645"
+	require.Equal(t, text, Terminal(text))
+}
