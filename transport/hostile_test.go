@@ -63,8 +63,8 @@ func recorded(t *testing.T, p *pipes, addr string, change ...func(*transport.TCP
 	return rec.all()
 }
 
-// A node that requires authentication disconnects every kind of unauthenticated peer within
-// HandshakeTimeout and discloses nothing to it. Each is counted, and logged once a minute.
+// A node that requires authentication disconnects every kind of unauthenticated peer in
+// time and discloses nothing to it. Each is counted, and logged once a minute.
 //
 // Property: J16
 func TestTCPHostilePeers(t *testing.T) {
@@ -98,6 +98,7 @@ func TestTCPHostilePeers(t *testing.T) {
 		hears  int            // expected response size; -1 means a TLS alert and encrypted data
 		slowly bool           // sends one byte per second
 		waits  bool           // only the timeout closes it
+		grace  time.Duration  // the time that a thin link would need for the bytes so far
 		replay []func(*transport.TCPConfig)
 	}{
 		"plain, slow loris":           {says: hello, slowly: true, waits: true},
@@ -132,8 +133,8 @@ func TestTCPHostilePeers(t *testing.T) {
 		"TLS, another authority":        {node: mutual, does: talk(client(other, "friend", "stele/1"), hello), hears: -1},
 		"TLS, another node's name":      {node: mutual, does: talk(client(ca, "foe", "stele/1"), hello), hears: -1},
 		"TLS, replayed":                 {node: mutual, replay: []func(*transport.TCPConfig){friendly}, hears: -1},
-		"TLS, says nothing after it":    {node: mutual, does: talk(client(ca, "friend", "stele/1"), nil), hears: -1, waits: true},
-		"TLS, a slow hello after it":    {node: mutual, does: talk(client(ca, "friend", "stele/1"), hello[:30]), hears: -1, waits: true},
+		"TLS, says nothing after it":    {node: mutual, does: talk(client(ca, "friend", "stele/1"), nil), hears: -1, waits: true, grace: 20 * time.Second},
+		"TLS, a slow hello after it":    {node: mutual, does: talk(client(ca, "friend", "stele/1"), hello[:30]), hears: -1, waits: true, grace: 20 * time.Second},
 		"TLS, http after the handshake": {node: mutual, does: talk(client(ca, "friend", "stele/1"), []byte("GET / HTTP/1.1\r\n\r\n")), hears: -1},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -181,7 +182,7 @@ func TestTCPHostilePeers(t *testing.T) {
 					if !c.waits {
 						require.Zero(t, took)
 					} else {
-						require.LessOrEqual(t, took, 4*time.Second)
+						require.LessOrEqual(t, took, 4*time.Second+c.grace)
 						require.GreaterOrEqual(t, took, 3*time.Second)
 					}
 					if c.hears >= 0 {
@@ -191,7 +192,11 @@ func TestTCPHostilePeers(t *testing.T) {
 						require.NotContains(t, string(heard.all), word)
 					}
 				}
-				for range 6 {
+				probes := uint64(6)
+				if c.grace > 0 {
+					probes = 2 // all within one minute
+				}
+				for range probes {
 					probeAddr()
 					synctest.Wait()
 				}
@@ -201,7 +206,7 @@ func TestTCPHostilePeers(t *testing.T) {
 				synctest.Wait()
 				require.Equal(t, 2, logs.Len())
 				now := node.Stats()
-				require.Equal(t, began.Refused+7, now.Refused)
+				require.Equal(t, began.Refused+probes+1, now.Refused)
 				require.Equal(t, began.Accepted, now.Accepted)
 				require.Equal(t, friends, reached.Load())
 			})

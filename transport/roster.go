@@ -126,7 +126,7 @@ func (r *roster) enter(c *conn) error {
 func (t *TCP) probe(addr string) {
 	empty := new(sendQueue)
 	empty.init(0)
-	if c, err := t.dial(t.ctx, linkTo{addr: addr, lane: lane(Control)}, empty, nil); err == nil {
+	if c, err := t.dial(t.ctx, dialRequest{to: linkTo{addr: addr, lane: lane(Control)}, out: empty}); err == nil {
 		c.close(errProbeDone)
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/netaddr"
+	"github.com/stelelog/stele/internal/slowpath"
 )
 
 // TCP is a Transport over TCP, or over the connections of a custom Dialer and Listener. Each
@@ -32,6 +33,8 @@ type TCP struct {
 	addr     atomic.Pointer[string]
 	callIDs  atomic.Uint64
 	stats    counters
+
+	slowPaths slowPaths
 
 	randMu sync.Mutex // guards cfg.Rand
 
@@ -304,6 +307,10 @@ func (t *TCP) Call(ctx context.Context, to, method string, req []byte) ([]byte, 
 func (l *link) call(ctx context.Context, method string, req []byte) ([]byte, error) {
 	t := l.t
 	fail := func(kind, cause error) ([]byte, error) { return nil, callError(kind, l.addr, method, cause) }
+
+	if l.up.Load() {
+		slowpath.NoteRoundTrip(ctx, time.Duration(l.roundTrip.Load()))
+	}
 
 	c := l.begin(ctx, len(req))
 	prefix := appendRequest(make([]byte, 0, 17+len(method)), c.id, remainingAt(ctx, c.began), method)

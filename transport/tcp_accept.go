@@ -53,10 +53,11 @@ func (t *TCP) handleInbound(waiting *pendingConns, st *pendingConn) {
 	stopClose := context.AfterFunc(t.ctx, func() { waiting.drop(st, ErrClosed) })
 	defer stopClose()
 
-	timer := time.AfterFunc(t.cfg.HandshakeTimeout, func() { waiting.drop(st, errTooSlow) })
-	c, err := t.handshakeInbound(st.raw)
-	timer.Stop()
+	watched, stopTimer := limitInbound(st.raw, t.cfg.HandshakeTimeout, func() { waiting.drop(st, errTooSlow) })
+	c, err := t.handshakeInbound(watched)
+	stopTimer()
 	if c != nil {
+		watched.release(c)
 		defer c.quota.close()
 	}
 

@@ -15,9 +15,7 @@ import (
 // callVia makes a call on the link that suits it.
 func (t *TCP) callVia(ctx context.Context, to, method string, req []byte, bulk *netaddr.Bulk) ([]byte, error) {
 	if netaddr.WantsRedial(ctx) {
-		l := t.newLink(linkTo{addr: to, lane: laneCalls, anyName: netaddr.AllowsAnyName(ctx)})
-		defer l.q.close() // which ends its connection
-		return l.call(ctx, method, req)
+		return t.callAfresh(ctx, linkTo{addr: to, lane: laneCalls, spare: true, anyName: netaddr.AllowsAnyName(ctx)}, method, req)
 	}
 
 	first := t.link(linkTo{addr: to, lane: laneCalls})

@@ -20,7 +20,7 @@ import (
 	"github.com/stelelog/stele/internal/zapslog"
 )
 
-// DefaultDialTimeout is the default timeout for dialing, including handshakes.
+// DefaultDialTimeout is the default of TCPConfig.DialTimeout.
 const DefaultDialTimeout = 3 * time.Second
 
 // TCPConfig configures NewTCP. A zero field selects its default.
@@ -36,7 +36,7 @@ type TCPConfig struct {
 	Listener net.Listener
 	// Dialer opens connections and must honor ctx. The network is "unix" for a socket
 	// path that starts with "/", "./", "../" or "@", and otherwise "tcp". The default
-	// dials only TCP.
+	// dials only TCP. Pass ctx on to package net, so that a slow lookup gets its time.
 	//
 	// The connections of Dialer and Listener need not support deadlines. A method that is still
 	// blocked 100 ms after its connection was closed is left behind on its goroutine.
@@ -93,8 +93,10 @@ type TCPConfig struct {
 	// from a copy of its data directory. It gets one of them. It is called concurrently and must not block.
 	OnClone func(Peer)
 
-	// DialTimeout limits dialing, including handshakes. The default is DefaultDialTimeout.
-	// HandshakeTimeout limits the handshakes of an accepted connection. The default is 3 s.
+	// DialTimeout limits each step of dialing, such as opening the socket or waiting for a handshake
+	// message. The default is DefaultDialTimeout. HandshakeTimeout limits each step of an accepted
+	// connection's handshakes. The default is 3 s. Both grow on a slow path, and the lookup of a
+	// name may take 20 s; see the package comment.
 	DialTimeout, HandshakeTimeout time.Duration
 	// Backoff is the delay between attempts to reach a peer. It doubles, with jitter. The
 	// default is 20 ms to 1 s.

@@ -59,6 +59,8 @@ type conn struct {
 	// of send must settle them.
 	unsent []*call
 
+	roundTrip time.Duration // of the last step of the handshake, if dialed
+
 	link    *link   // nil unless a link has dialed it
 	arrival arrival // owned by the reader
 

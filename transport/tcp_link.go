@@ -3,7 +3,6 @@ package transport
 import (
 	"context"
 	"errors"
-	"fmt"
 	"net"
 	"slices"
 	"sync"
@@ -13,14 +12,14 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/backoff"
-	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/internal/notify"
 )
 
 type linkTo struct {
-	addr string
-	lane lane
-	bulk bool // the second link for calls; see tcp_bulk.go
+	addr  string
+	lane  lane
+	bulk  bool // the second link for calls; see tcp_bulk.go
+	spare bool // for calls that want a connection of their own; see tcp_redial.go
 
 	anyName bool // the link serves one call, which need not reach the node of TCPConfig.PeerName
 }
@@ -37,6 +36,7 @@ type link struct {
 
 	up        atomic.Bool   // it has a connection
 	connected atomic.Bool   // it has ever had one
+	roundTrip atomic.Int64  // of the connection's handshake, in nanoseconds
 	refused   atomic.Bool   // see noteDial
 	dialed    notify.Signal // a dial has ended, and up shows its result
 
@@ -246,7 +246,9 @@ func (l *link) connect() (*conn, error) {
 	if !sleep(l.t.ctx, l.t.ctx, time.Until(l.notBefore)) {
 		return nil, ErrClosed
 	}
-	return l.t.dial(l.t.ctx, l.linkTo, &l.q, l.busy)
+
+	// Callers do not wait for a slow lookup, since the peer may be dead. The dial goes on, and serves their next calls.
+	return l.t.dial(l.t.ctx, dialRequest{to: l.linkTo, out: &l.q, busy: l.busy, stalled: l.lose})
 }
 
 // backOff schedules the next connection attempt.
@@ -301,6 +303,7 @@ func (l *link) useConn(c *conn) {
 	c.link = l
 	var reader sync.WaitGroup
 	reader.Go(func() { c.close(c.receive(l.t.responseLimit(), l.take)) })
+	l.roundTrip.Store(int64(c.roundTrip))
 	l.up.Store(true)
 	l.dialed.Broadcast()
 	c.close(c.send())
@@ -352,86 +355,4 @@ func (l *link) take(kind frameKind, payload []byte) error {
 	}
 	c.settle(rest, failure, o.err())
 	return nil
-}
-
-// dial connects, performs the handshake and returns a connection that writes from out. All
-// errors match ErrUnreachable.
-func (t *TCP) dial(ctx context.Context, to linkTo, out *sendQueue, busy func() bool) (*conn, error) {
-	t.stats.dials.Add(1)
-	ctx, cancel := context.WithTimeout(ctx, t.cfg.DialTimeout)
-	defer cancel()
-
-	c, err := t.dialWithSecrets(ctx, to)
-	if err == nil {
-		c.out = out
-		c.busy = busy
-		if err = t.roster.enter(c); err == nil && t.track(c) {
-			// SetIdentity checks only tracked connections, and may have run during the handshake.
-			c.recheckPeer()
-			return c, nil
-		}
-		c.close(ErrClosed)
-		err = context.Cause(c.ctx)
-	}
-
-	t.stats.dialFailures.Add(1)
-	if ctx.Err() != nil && !errors.Is(err, ErrClosed) {
-		err = fmt.Errorf("%w (%v)", err, ctx.Err())
-	}
-	if errors.Is(err, ErrUnreachable) {
-		return nil, err
-	}
-	return nil, fmt.Errorf("%w: %w", ErrUnreachable, err)
-}
-
-// dialWithSecrets tries the members' secrets until the peer accepts one.
-func (t *TCP) dialWithSecrets(ctx context.Context, to linkTo) (c *conn, err error) {
-	secrets := t.currentSecrets()
-	if len(secrets) == 0 {
-		return t.dialAndHandshake(ctx, to, secret{})
-	}
-
-	for i := 0; i < len(secrets) && secrets[i].user == ""; i++ {
-		c, err = t.dialAndHandshake(ctx, to, secrets[i])
-		if refused, ok := errors.AsType[*HandshakeError](err); !ok || refused.Reason != RefusedSilently {
-			break
-		}
-	}
-	return c, err
-}
-
-func (t *TCP) dialSocket(ctx context.Context, addr string) (net.Conn, error) {
-	if t.cfg.Dialer == nil {
-		// Addresses also come from peers, so local sockets are reached only on request.
-		return new(net.Dialer).DialContext(ctx, "tcp", addr)
-	}
-
-	network := "tcp"
-	if netaddr.IsSocket(addr) {
-		network = "unix"
-	}
-	raw, err := t.cfg.Dialer(ctx, network, addr)
-	if err != nil {
-		return nil, err
-	}
-	return t.asSocket(raw), nil
-}
-
-func (t *TCP) dialAndHandshake(ctx context.Context, to linkTo, joinSecret secret) (*conn, error) {
-	under, err := t.dialSocket(ctx, to.addr)
-	if err != nil {
-		return nil, err
-	}
-
-	// The handshake's I/O can be interrupted only by closing the connection.
-	stop := context.AfterFunc(ctx, func() { _ = under.Close() })
-	c, err := t.handshakeOutbound(ctx, under, to, joinSecret)
-	if !stop() && err == nil {
-		err = ctx.Err()
-	}
-	if err != nil {
-		_ = under.Close()
-		return nil, err
-	}
-	return c, nil
 }

@@ -208,7 +208,7 @@ func (t *TCP) OpenStream(ctx context.Context, to, method string) (Stream, error)
 	out := new(sendQueue)
 	out.init(t.cfg.QueueBytes.Stream)
 	out.force(item{kind: frameOpen, prefix: appendOpen(nil, remaining(ctx), method)})
-	c, err := t.dial(dialCtx, linkTo{addr: to, lane: laneStream}, out, nil)
+	c, err := t.dial(dialCtx, dialRequest{to: linkTo{addr: to, lane: laneStream}, out: out})
 	if err != nil {
 		if ended := t.ended(ctx); ended != nil {
 			err = fmt.Errorf("%w: %w", err, ended)
