@@ -16,6 +16,7 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/shortage"
+	"github.com/stelelog/stele/internal/slowpath"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -48,7 +49,7 @@ type GenesisConfig struct {
 
 	Rounds      int           // request rounds between pauses; default 3
 	RoundEvery  time.Duration // default 1 s
-	PeerTimeout time.Duration // timeout of one request; default 2 s
+	PeerTimeout time.Duration // timeout of one request, unless two round trips take longer; default 2 s
 	Pause       time.Duration // after Rounds; default 2 s
 }
 
@@ -569,7 +570,7 @@ func (g *Genesis) call(ctx context.Context, addr string, ask Ask) (*Answer, erro
 }
 
 func (g *Genesis) send(ctx context.Context, addr string, req []byte) ([]byte, error) {
-	ctx, cancel := clock.CancelAfter(ctx, g.cfg.PeerTimeout)
+	ctx, cancel := slowpath.CancelAfter(ctx, g.cfg.PeerTimeout)
 	defer cancel()
 	return g.cfg.Caller.CallAddr(ctx, addr, Method, req)
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/netaddr"
+	"github.com/stelelog/stele/internal/slowpath"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -47,7 +48,7 @@ type JoinerConfig struct {
 	Logger  *zap.Logger
 
 	Every       time.Duration // between attempts; default 2 s
-	PeerTimeout time.Duration // timeout of one request; default 2 s
+	PeerTimeout time.Duration // timeout of one request, unless two round trips take longer; default 2 s
 	Leaderless  time.Duration // time without a leader before Run rejoins; default 15 s
 }
 
@@ -279,9 +280,8 @@ func (j *Joiner) learn(r Reply) {
 }
 
 func (j *Joiner) call(ctx context.Context, addr string, req []byte) (Reply, error) {
-	ctx, cancel := context.WithCancel(ctx)
+	ctx, cancel := slowpath.CancelAfter(ctx, j.cfg.PeerTimeout)
 	defer cancel()
-	defer time.AfterFunc(j.cfg.PeerTimeout, cancel).Stop()
 
 	b, err := j.cfg.Caller.CallAddr(ctx, addr, MethodJoin, req)
 	if err != nil {

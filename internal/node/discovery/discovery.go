@@ -20,13 +20,15 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/slowpath"
 )
 
 const (
 	// MaxAddrs bounds the addresses of one result.
 	MaxAddrs = 1024
 
-	listTimeout = 10 * time.Second
+	// callTimeout limits a call of the host's callback.
+	callTimeout = 10 * time.Second
 	// refreshWait is how long Recent waits before it returns older addresses.
 	refreshWait = time.Second
 	// maxCalls bounds the calls of the callback that have not returned.
@@ -74,10 +76,10 @@ func New(cfg Config) *Source {
 	return s
 }
 
-// List looks the addresses up, within ten seconds, and returns them sorted. With an error, it returns
+// List looks the addresses up, within twenty seconds, and returns them sorted. With an error, it returns
 // those that it has found nevertheless.
 func (s *Source) List(ctx context.Context) ([]string, error) {
-	ctx, cancel := context.WithTimeout(ctx, listTimeout)
+	ctx, cancel := context.WithTimeout(ctx, slowpath.MaxStep)
 	defer cancel()
 
 	resolved := make([][]string, len(s.cfg.Join))
@@ -123,6 +125,9 @@ func (s *Source) callHost(ctx context.Context) ([]string, error) {
 	default:
 		return nil, fmt.Errorf("%d calls of Config.Discover have not returned", maxCalls)
 	}
+
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
 
 	var addrs []string
 	done := make(chan error, 1)

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 )
 
@@ -44,6 +45,21 @@ func TestNameStandsForEachMachineOnce(t *testing.T) {
 	addrs, err := newSource(Config{Join: []string{"many:1", "one:1", "gone:1", "192.0.2.1:1"}, Lookup: fakeLookup}).List(t.Context())
 	require.EqualError(t, err, "no such host")
 	require.Equal(t, []string{"192.0.2.1:1", "192.0.2.2:1", "gone:1", "one:1"}, addrs)
+}
+
+func TestALookupMayTakeFifteenSeconds(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		slow := func(ctx context.Context, network, host string) ([]netip.Addr, error) {
+			if err := clock.Sleep(ctx, 15*time.Second, nil); err != nil {
+				return nil, err
+			}
+			return fakeLookup(ctx, network, host)
+		}
+
+		addrs, err := newSource(Config{Join: []string{"many:1"}, Lookup: slow}).List(t.Context())
+		require.NoError(t, err)
+		require.Equal(t, []string{"192.0.2.1:1", "192.0.2.2:1"}, addrs)
+	})
 }
 
 type connTo struct {
