@@ -183,7 +183,7 @@ func (m *mirror) follow() {
 // because a complete update may be large.
 func (m *mirror) fetchTimeout(n int) time.Duration {
 	c := &m.s.config
-	return backoff.Nth((n-1)/3, c.AttemptTimeout, max(c.AttemptTimeout, c.ProposeTimeout))
+	return m.s.roundTrip.Fit(backoff.Nth((n-1)/3, c.AttemptTimeout, max(c.AttemptTimeout, c.ProposeTimeout)))
 }
 
 // poll sends one request and applies the update, whose index it returns. After a failure, the
@@ -224,7 +224,7 @@ func (m *mirror) poll(ctx context.Context, q mirrorRequest, timeout time.Duratio
 
 // fetchUpdate calls MethodMirror on a member.
 func (s *Store) fetchUpdate(ctx context.Context, source raftlog.NodeID, q mirrorRequest) (*mirrorUpdate, error) {
-	response, err := s.config.Caller.Call(ctx, source, MethodMirror, q.encode())
+	response, err := s.config.Caller.Call(s.roundTrip.Observe(ctx), source, MethodMirror, q.encode())
 	if err != nil {
 		return nil, withCause(ctx, err)
 	}
@@ -371,7 +371,7 @@ func (m *mirror) deleted(i raftlog.Incarnation) (Topic, error) {
 // wait for changes that concern watchers.
 func (m *mirror) reach(ctx context.Context, index raftlog.Index) error {
 	for s := m.s; s.machine.applied().Index < index; {
-		_, err := m.poll(ctx, mirrorRequest{atLeast: index}, s.config.AttemptTimeout)
+		_, err := m.poll(ctx, mirrorRequest{atLeast: index}, m.fetchTimeout(1))
 		if err != nil && s.pause(ctx, nil) != nil {
 			if cause := s.stopped(); cause != nil {
 				return raftlog.Retry(cause)
@@ -399,7 +399,7 @@ func (m *mirror) ReadIndex(ctx context.Context) (raftlog.Index, error) {
 	}
 
 	number := reads.begun.Add(1)
-	index, err := m.poll(ctx, mirrorRequest{linearizable: true}, m.s.config.AttemptTimeout)
+	index, err := m.poll(ctx, mirrorRequest{linearizable: true}, m.fetchTimeout(1))
 	if err == nil {
 		reads.succeeded = number
 	}

@@ -292,7 +292,7 @@ var (
 // attemptEnd blocks until waiting for node's response has become pointless or ctx ends, and
 // returns the reason.
 func (s *Store) attemptEnd(ctx context.Context, node raftlog.NodeID, repeatable bool) error {
-	timer := time.NewTimer(s.config.AttemptTimeout)
+	timer := time.NewTimer(s.roundTrip.Fit(s.config.AttemptTimeout))
 	defer timer.Stop()
 
 	for {

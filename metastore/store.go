@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/invariant"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/since"
+	"github.com/stelelog/stele/internal/slowpath"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -23,7 +24,8 @@ type Store struct {
 	openGroup openGroup
 	group     openedGroup
 	gate      *gate
-	mirror    *mirror // nil on a member
+	mirror    *mirror            // nil on a member
+	roundTrip slowpath.RoundTrip // of a mirror's polls; a client has no Tick to lengthen its timeouts
 	sources   *sources
 	hashes    *hashes
 	kick      chan struct{}       // signals a leader change to the goroutine that waits to catch up
