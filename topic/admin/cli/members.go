@@ -73,11 +73,15 @@ const leaderPatience = 10 * time.Second
 func fetchMembers(c *client.Client, ctx context.Context) (a api.ClusterAnswer, err error) {
 	asks := c.Fork()
 	asks.Timeout = min(c.Timeout, leaderPatience)
-	if err = asks.CallJSON(ctx, http.MethodGet, "/members", nil, nil, &a); err == nil || client.RemoteOutcome(err) == stele.OutcomeRefused {
+	err = asks.CallJSON(ctx, http.MethodGet, "/members", nil, nil, &a)
+	if err != nil && !client.HasAnswered(err) && c.AwaitSlow(ctx) {
+		err = asks.CallJSON(ctx, http.MethodGet, "/members", nil, nil, &a)
+	}
+	if err == nil || client.RemoteOutcome(err) == stele.OutcomeRefused {
 		return a, err
 	}
 	for _, addr := range c.Addrs {
-		bounded, cancel := context.WithTimeout(ctx, patience)
+		bounded, cancel := c.WithPatience(ctx, patience)
 		var local api.ClusterAnswer
 		failed := c.JSONFrom(bounded, addr, http.MethodGet, "/members", url.Values{"local": {"true"}}, nil, &local)
 		cancel()

@@ -117,10 +117,19 @@ func (v *view) ask(ctx context.Context) error {
 	return nil
 }
 
-// askAll asks nodes at the same time.
+// askAll asks nodes at the same time. If no node has answered so far, it asks once more in case all are slow to reach.
 func (v *view) askAll(ctx context.Context, addrs []string) []*nodeView {
-	ctx, cancel := context.WithTimeout(ctx, min(patience, v.client.Timeout))
-	defer cancel()
+	fresh := v.askOnce(ctx, addrs)
+	answered := slices.ContainsFunc(slices.Collect(maps.Values(v.nodes)), func(n *nodeView) bool {
+		return n.err == nil || client.HasAnswered(n.err)
+	})
+	if answered || !v.client.AwaitSlow(ctx) {
+		return fresh
+	}
+	return v.askOnce(ctx, addrs)
+}
+
+func (v *view) askOnce(ctx context.Context, addrs []string) []*nodeView {
 	fresh := make([]*nodeView, len(addrs))
 	var wg sync.WaitGroup
 	for i, addr := range addrs {
@@ -128,6 +137,8 @@ func (v *view) askAll(ctx context.Context, addrs []string) []*nodeView {
 		fresh[i] = n
 		v.nodes[addr] = n
 		wg.Go(func() {
+			ctx, cancel := v.client.WithPatience(ctx, patience)
+			defer cancel()
 			n.err = v.client.JSONFrom(ctx, addr, http.MethodGet, "/status", url.Values{"topic": {v.topic}}, nil, &n.StatusAnswer)
 		})
 	}
@@ -138,7 +149,7 @@ func (v *view) askAll(ctx context.Context, addrs []string) []*nodeView {
 // askPrograms replaces the readiness of each ready node with that of its program, which may still be
 // restoring or starting. Only the probe knows that.
 func (v *view) askPrograms(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, min(patience, v.client.Timeout))
+	ctx, cancel := v.client.WithPatience(ctx, patience)
 	defer cancel()
 	var wg sync.WaitGroup
 	for addr, n := range v.nodes {

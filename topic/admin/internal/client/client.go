@@ -9,7 +9,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"net/http/httptrace"
 	"net/url"
@@ -27,11 +26,13 @@ type Client struct {
 	Addrs   []string
 	Timeout time.Duration // of a call, all attempts together
 	http    *http.Client
+	dialer  *dialer
 	at      int // the address that is tried first
 	creds   Credentials
 
-	probed   string // the address that last responded to a probe
-	probedAt time.Time
+	probed    string // the address that last responded to a probe
+	probedAt  time.Time
+	probeTook time.Duration // without its lookup
 }
 
 // Credentials secure a client's requests.
@@ -44,14 +45,16 @@ type Credentials struct {
 
 // New returns a client for the nodes at addrs, each host:port[/prefix].
 func New(addrs []string, timeout time.Duration, creds Credentials) *Client {
+	d := new(dialer)
 	return &Client{
+		dialer:  d,
 		Addrs:   addrs,
 		Timeout: timeout,
 		creds:   creds,
 		http: &http.Client{
 			CheckRedirect: noRedirect,
 			Transport: &http.Transport{
-				DialContext:           (&net.Dialer{Timeout: 2 * time.Second}).DialContext,
+				DialContext:           d.dial,
 				TLSClientConfig:       creds.TLS,
 				TLSHandshakeTimeout:   5 * time.Second,
 				ExpectContinueTimeout: holdTime,
@@ -99,6 +102,7 @@ func (c *Client) Fork() *Client {
 		Addrs:   c.Addrs,
 		Timeout: c.Timeout,
 		http:    c.http,
+		dialer:  c.dialer,
 		at:      c.at,
 		creds:   c.creds,
 	}
@@ -145,6 +149,7 @@ func (c *Client) AnyNode(ctx context.Context, each time.Duration, f func(ctx con
 			}
 		}
 
+		c.dialer.patient.Store(!HasAnswered(last))
 		c.http.CloseIdleConnections() // a load balancer may pick another node for a new one
 		if clock.Sleep(ctx, pause, nil) != nil {
 			return fmt.Errorf("tried until the timeout: %w", last)
@@ -160,7 +165,7 @@ func (c *Client) attempt(ctx context.Context, patience, each time.Duration, f fu
 	}
 	if each > 0 && len(c.Addrs) > 1 {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, each)
+		ctx, cancel = context.WithTimeout(ctx, each+2*c.probeTook) // a far node needs longer
 		defer cancel()
 	}
 	return f(ctx, c.Addrs[c.at])

@@ -75,9 +75,10 @@ func (c *Client) probe(ctx context.Context, addr string, patience time.Duration)
 		return nil
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	began := time.Now()
+	steps, cancel := c.dialer.limitSteps(ctx, patience)
 	defer cancel()
-	answer, err := c.send(ctx, addr, http.MethodGet, "/ready", nil, nil)
+	answer, err := c.send(steps, addr, http.MethodGet, "/ready", nil, nil)
 	if err != nil {
 		return err
 	}
@@ -91,5 +92,9 @@ func (c *Client) probe(ctx context.Context, addr string, patience time.Duration)
 
 	c.probed = addr
 	c.probedAt = time.Now()
+	c.probeTook = steps.Elapsed()
+	if time.Since(began) < quickDial {
+		c.dialer.patient.Store(false) // the nodes were down, not slow
+	}
 	return nil
 }
