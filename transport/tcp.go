@@ -34,7 +34,8 @@ type TCP struct {
 	callIDs  atomic.Uint64
 	stats    counters
 
-	slowPaths slowPaths
+	slowPaths  slowPaths
+	rejections rejections
 
 	randMu sync.Mutex // guards cfg.Rand
 

@@ -99,7 +99,8 @@ type TCPConfig struct {
 	// name may take 20 s; see the package comment.
 	DialTimeout, HandshakeTimeout time.Duration
 	// Backoff is the delay between attempts to reach a peer. It doubles, with jitter. The
-	// default is 20 ms to 1 s.
+	// default is 20 ms to 1 s. A transport that only dials waits up to 30 s for a peer that keeps
+	// rejecting its credential, unless that changes.
 	Backoff Backoff
 	// KeepAlive is the interval between pings. The default is 1 s. A connection that receives
 	// nothing, or cannot write, for PeerTimeout is closed. The default is five times KeepAlive.
@@ -107,8 +108,8 @@ type TCPConfig struct {
 	// IdleTimeout is the time after which an unused connection is closed. The default is 5 min.
 	IdleTimeout time.Duration
 
-	// MaxHandshakes limits concurrent inbound handshakes. A further connection evicts the
-	// oldest one from the host that has the most. The default is 128.
+	// MaxHandshakes limits concurrent inbound handshakes. A further connection evicts one
+	// from the host that has the most. The default is 512.
 	MaxHandshakes int
 	// MaxCalls limits the concurrent calls from one peer. Further calls fail with
 	// ErrUnreachable. The default is 16384.
@@ -152,7 +153,7 @@ func (c TCPConfig) withDefaults() TCPConfig {
 	setDefault(&c.PeerTimeout, 5*c.KeepAlive)
 	setDefault(&c.IdleTimeout, max(5*time.Minute, c.PeerTimeout))
 
-	setDefault(&c.MaxHandshakes, 128)
+	setDefault(&c.MaxHandshakes, 512)
 	setDefault(&c.MaxCalls, 16384)
 	setDefault(&c.UserLimits.Connections, 10_000)
 	setDefault(&c.UserLimits.Requests, 100_000)

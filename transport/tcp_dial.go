@@ -36,9 +36,14 @@ type dialRequest struct {
 
 // dial connects and performs the handshake. All errors match ErrUnreachable.
 func (t *TCP) dial(ctx context.Context, r dialRequest) (*conn, error) {
+	if err := t.recentRejection(r.to.addr); err != nil {
+		return nil, err
+	}
 	t.stats.dials.Add(1)
 
+	offered := t.currentOffer()
 	c, err := t.dialWithSecrets(ctx, r)
+	t.noteHandshake(r.to.addr, offered, err)
 	if err == nil {
 		c.out = r.out
 		c.busy = r.busy

@@ -244,7 +244,7 @@ func (c *conn) admitOutbound(ctx context.Context, addr string) error {
 	if cfg := c.clientTLS(addr); cfg != nil {
 		tc := tls.Client(c.under, cfg)
 		if err := c.t.handshakeTLS(ctx, tc); err != nil {
-			if ctx.Err() != nil || errors.Is(err, io.EOF) {
+			if ctx.Err() != nil || isBroken(err) {
 				return err
 			}
 			return &HandshakeError{Reason: RefusedTLS, Err: err}
@@ -297,4 +297,11 @@ func handshakeError(addr string, err error) error {
 func isAlert(err error) bool {
 	var op *net.OpError
 	return errors.As(err, &op) && op.Op == "remote error"
+}
+
+// isBroken reports whether a TLS handshake has only lost its connection, as when a crowded peer evicts it.
+func isBroken(err error) bool {
+	op, ok := errors.AsType[*net.OpError](err)
+	failedIO := ok && (op.Op == "read" || op.Op == "write")
+	return failedIO || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, net.ErrClosed)
 }

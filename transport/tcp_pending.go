@@ -14,9 +14,12 @@ var (
 )
 
 // pendingConns tracks inbound connections that have not finished their handshake. At the limit,
-// it evicts the oldest connection of the host that has the most. A legitimate peer needs few
-// slots, for milliseconds. So a flood from another host cannot evict it, and one from the same
-// host cannot do so just by holding slots.
+// it evicts one from the hosts that have the most, so a flood from one host evicts no other's.
+//
+// Among those, it evicts the one of middle age. Evicting the oldest would let no handshake finish
+// in a crowd, as after a restart. Evicting the newest would let stalled connections keep everyone
+// out. This way, the older half finishes however long it takes, and a quick handshake, such as a
+// member's, finishes before it reaches the middle.
 type pendingConns struct {
 	max int
 
@@ -70,19 +73,31 @@ func (s *pendingConns) admit(raw net.Conn) *pendingConn {
 	return st
 }
 
-// victimLocked returns the oldest connection of the host that has the most.
+// victimLocked returns the connection of middle age among those of the hosts that have the most.
 func (s *pendingConns) victimLocked() *pendingConn {
-	var victim *pendingConn
-	for e := s.all.Front(); e != nil; e = e.Next() {
-		st := e.Value.(*pendingConn)
-		if victim == nil || s.byHost[st.host] > s.byHost[victim.host] {
-			victim = st
+	most := 0
+	candidates := 0
+	for _, n := range s.byHost {
+		if n > most {
+			most = n
+			candidates = 0
 		}
-		if s.byHost[victim.host] > s.all.Len()/2 {
-			break // no other host can have more
+		if n == most {
+			candidates += n
 		}
 	}
-	return victim
+
+	older := candidates / 2
+	for e := s.all.Front(); ; e = e.Next() {
+		st := e.Value.(*pendingConn)
+		if s.byHost[st.host] < most {
+			continue
+		}
+		if older == 0 {
+			return st
+		}
+		older--
+	}
 }
 
 func (s *pendingConns) drop(st *pendingConn, why error) {

@@ -29,7 +29,7 @@ const (
 // It serves one node, which closes it. Before the node has opened and after it has closed,
 // requests get the status 503. To open the node again, route Path to a new Listener.
 //
-// At most 1,024 requests wait for the node, each for about a second. The node then allows 128
+// At most 1,024 requests wait for the node, each for about a second. The node then allows 512
 // connections at a time that have not authenticated, each for 3 s.
 type Listener struct {
 	addr    netaddr.HTTP

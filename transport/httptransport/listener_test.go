@@ -149,13 +149,13 @@ func TestConnectionsThatDoNotAuthenticateAreBounded(t *testing.T) {
 		startNode(t, l)
 
 		var closed []<-chan string
-		for range 200 {
+		for range 600 {
 			closed = append(closed, startVisit(t, l).readUntilClosed())
 		}
-		require.Equal(t, 200-128, countReady(closed))
+		require.Equal(t, 600-512, countReady(closed))
 
 		time.Sleep(3 * time.Second)
-		require.Equal(t, 200, countReady(closed))
+		require.Equal(t, 600, countReady(closed))
 	})
 }
 
