@@ -30,7 +30,7 @@ const (
 // requests get the status 503. To open the node again, route Path to a new Listener.
 //
 // At most 1,024 requests wait for the node, each for about a second. The node then allows 512
-// connections at a time that have not authenticated, each for 3 s.
+// connections at a time that have not authenticated, each for 3 s unless its handshake advances.
 type Listener struct {
 	addr    netaddr.HTTP
 	conns   chan net.Conn
