@@ -25,6 +25,9 @@ type Link struct {
 	Queue time.Duration
 	// LoseEvery, if not 0, loses one packet in so many. It is sent again, and holds up its connection until then.
 	LoseEvery int
+	// LossPause is how much longer a lost packet holds up its connection. With real TCP it passes the queue again, and
+	// may be lost again, so the pause is once or twice Queue. The packets behind it then arrive at once.
+	LossPause time.Duration
 	// BlackHole discards all packets without notice. A connection that has lost one carries nothing more that way.
 	BlackHole bool
 }
@@ -50,6 +53,11 @@ func (n *Network) Stall(address string, d time.Duration) {
 func (n *Network) Traffic(address string) (sent, received int64) {
 	m := n.machine(address)
 	return m.up.total(), m.down.total()
+}
+
+// PathTraffic returns the bytes that one machine has sent to another.
+func (n *Network) PathTraffic(from, to string) int64 {
+	return n.machine(from).pathTo(n.machine(to)).total()
 }
 
 type machine struct {
@@ -103,6 +111,7 @@ type transit struct {
 	blocked time.Duration // the part of wait for which its writer waits too
 	delay   time.Duration // for which it then travels
 	lost    bool          // once
+	pause   time.Duration // see Link.LossPause
 	dropped bool          // permanently
 }
 
@@ -117,6 +126,9 @@ func (d *direction) carry(bytes int) transit {
 		delay:   d.link.Delay,
 		lost:    d.link.LoseEvery > 0 && d.packets%d.link.LoseEvery == 0,
 		dropped: d.link.BlackHole,
+	}
+	if t.lost {
+		t.pause = d.link.LossPause
 	}
 	if d.link.BitsPerSecond == 0 {
 		return t
@@ -156,6 +168,7 @@ func (r route) send(bytes int) (delay time.Duration, arrives bool) {
 		all.wait = max(all.wait, t.wait)
 		all.blocked = max(all.blocked, t.blocked)
 		all.delay += t.delay
+		all.pause += t.pause
 		all.lost = all.lost || t.lost
 		all.dropped = all.dropped || t.dropped
 	}
@@ -166,7 +179,7 @@ func (r route) send(bytes int) (delay time.Duration, arrives bool) {
 
 	delay = all.wait - all.blocked + all.delay
 	if all.lost {
-		delay += retransmitAfter + 2*all.delay
+		delay += retransmitAfter + 2*all.delay + all.pause
 	}
 	return delay, !all.dropped
 }
