@@ -14,7 +14,12 @@ type change struct {
 }
 
 // intended lists the changes that do not fail the comparison. Keep it short, and empty it at each release.
-var intended = []change{}
+var intended = []change{{
+	releases: []string{"99c75702", "7e73f899"},
+	scenario: "; crawl of ",
+	figures:  "replication_stalled/(during|after)/listed",
+	reason:   "A leader whose link crawls hands over, and is listed for as long as it avoids leadership.",
+}}
 
 // splitIntended separates the regressions from the figures that a listed change explains.
 func splitIntended(changes []change, release, scenario string, names []string) (regressions, excused []string) {

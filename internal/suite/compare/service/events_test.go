@@ -24,6 +24,11 @@ const (
 	join         eventKind = "join"         // of a further member
 	decommission eventKind = "decommission" // of a member that does not run the service
 	storeOutage  eventKind = "store-outage" // the archive's store fails all requests
+
+	// These have a load of their own; see bulk_test.go.
+	crawl        eventKind = "crawl"         // of a member's link
+	crawlingPath eventKind = "crawling-path" // from one replica to one client
+	fullDisks    eventKind = "full-disks"    // of all members
 )
 
 // kinds repeats the frequent events, and those that few scenarios allow.
@@ -195,6 +200,9 @@ func (c *cluster) stepsOf(e event) (begin, end func()) {
 
 	case fullDisk:
 		return func() { c.FillDisk(e.machine) }, func() { c.FreeDisk(e.machine) }
+
+	case crawl, crawlingPath, fullDisks:
+		return c.beginBulk, c.endBulk
 
 	case isolation, cutLink:
 		return func() { c.cut(e) }, c.Heal

@@ -99,6 +99,10 @@ func draw(seed uint64) scenario {
 	}
 
 	s.events = drawEvents(random, s)
+	if e, drawn := drawBulkEvent(s); drawn {
+		s.events = []event{e}
+		s.ownTransport = false // it would hide the progress of large calls
+	}
 
 	if s.aged {
 		s.workloads = append(s.workloads, drawNewcomers(seed)...)
@@ -207,6 +211,9 @@ func (s scenario) String() string {
 		subject := s.nameOf(e.machine)
 		if e.others > 0 {
 			subject += fmt.Sprintf(" and %d more", e.others)
+		}
+		if e.kind == crawlingPath || e.kind == fullDisks {
+			subject = "the cluster"
 		}
 		text += fmt.Sprintf("; %s of %s at %v for %v", e.kind, subject, e.at, e.length)
 	}
