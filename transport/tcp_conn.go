@@ -63,6 +63,7 @@ type conn struct {
 
 	link    *link   // nil unless a link has dialed it
 	arrival arrival // owned by the reader
+	pauses  pauses
 
 	closing sync.Once
 

@@ -84,6 +84,12 @@ func (c *conn) notePing(payload []byte) {
 
 // noteProgress notes that a slow frame moves, in either direction. answered is the call that it answers, or 0.
 func (c *conn) noteProgress(answered uint64, rate int) {
+	c.expectPause(answered, rate)
+	c.reportProgress(answered, rate)
+}
+
+// reportProgress keeps the connection open, and notifies the calls that may be waiting for its slow frame.
+func (c *conn) reportProgress(answered uint64, rate int) {
 	// A blocked write is not stuck. That also holds while a frame arrives, since the peer's receipts wait behind it.
 	c.writes.Add(1)
 
@@ -105,6 +111,7 @@ func (c *conn) noteProgress(answered uint64, rate int) {
 // overtaken, so a handler that hangs is noticed although the link stays full.
 func (l *link) reportProgress(answered uint64, rate int) {
 	calls, latest := l.pending()
+	queued := time.Since(l.t.latestAnswered()) >= sharedQueueAfter
 	for _, c := range calls {
 		overtaken := latest.Sub(c.began) >= overtakenAfter
 		if c.id == answered || !overtaken {
@@ -112,6 +119,7 @@ func (l *link) reportProgress(answered uint64, rate int) {
 				BytesPerSecond: rate,
 				Large:          c.id == answered || c.large || l.bulk,
 				Own:            c.id == answered,
+				Queued:         queued,
 			})
 		}
 	}
@@ -121,17 +129,14 @@ func (l *link) reportProgress(answered uint64, rate int) {
 // The sign of a deep queue that all connections share is that no peer has answered any later call, not even a probe.
 func (t *TCP) reportSharedQueue(addr string, rate int) {
 	var others []*call
-	var answered time.Time
 	for _, l := range t.allLinks() {
-		calls, latest := l.pending()
 		if l.addr != addr {
+			calls, _ := l.pending()
 			others = append(others, calls...)
-		}
-		if latest.After(answered) {
-			answered = latest
 		}
 	}
 
+	answered := t.latestAnswered()
 	for _, c := range others {
 		if c.large && c.began.After(answered) && time.Since(c.began) >= sharedQueueAfter {
 			netaddr.NoteProgress(c.ctx, netaddr.Progress{BytesPerSecond: rate, Large: true})

@@ -21,6 +21,9 @@ type Progress struct {
 	Large bool
 	// Own says that the frame is the call's response.
 	Own bool
+	// Queued says that no peer has answered a recent call. All connections then wait in a deep queue of the node's own
+	// link, so no other peer would be faster.
+	Queued bool
 }
 
 // ProgressEvery is the shortest time between two reports about a frame. A frame that arrives sooner has none.

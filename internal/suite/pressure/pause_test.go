@@ -1,0 +1,74 @@
+//go:build integration
+
+package pressure
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/pipenet"
+)
+
+// These tests simulate what kernel_linux_test.go gets from real TCP: a loss pauses a connection for twice the queue.
+
+// pausing returns a link of 256 kbit/s that loses a packet every 14 s of a transfer.
+func pausing(queue time.Duration) pipenet.Link {
+	l := thin(256)
+	l.Queue = queue
+	l.LoseEvery = 300
+	l.LossPause = 2 * queue
+	return l
+}
+
+func TestALargeCallOutlastsThePausesAfterLosses(t *testing.T) {
+	const size = 1_000_000
+	calls := map[string]func(c *cluster) func(){
+		"produce": func(c *cluster) func() {
+			p := c.warmProducer()
+			return func() { c.OK(p.Produce(c.Within(2*time.Minute), orders, stele.Record{Value: noise(size)})) }
+		},
+		"fetch": func(c *cluster) func() {
+			c.writeAtMember(stele.Record{Value: noise(size)})
+			r, err := c.Current().NewReader(c.Ctx, stele.TopicPartition{Topic: orders}, stele.FromStart())
+			require.NoError(c, err)
+			c.Cleanup(func() { r.Close() })
+			return func() { c.OK(r.Fetch(c.Within(2*time.Minute), size)) }
+		},
+	}
+
+	for name, prepare := range calls {
+		for _, queue := range []time.Duration{2 * time.Second, 4 * time.Second} {
+			t.Run(fmt.Sprint(name, "/queue of ", queue), func(t *testing.T) {
+				onCluster(t, client, func(c *cluster) {
+					c.findLeader()
+					c.crossesOnce(pausing(queue), size, prepare(c))
+				})
+			})
+		}
+	}
+}
+
+func TestAFrozenLeaderBehindADeepQueueIsNoticed(t *testing.T) {
+	onCluster(t, member, func(c *cluster) {
+		leader := c.findLeader()
+		gaveUp := c.connectTraced()
+		p := c.warmProducer()
+		deep := thin(256)
+		deep.Queue = 4 * time.Second
+		c.network.SetLink(client, deep)
+
+		failed := time.Now().Add(8 * time.Second)
+		time.AfterFunc(time.Until(failed), func() { c.network.SetLink(leader, pipenet.Link{BlackHole: true}) })
+		c.OK(p.Produce(c.Within(2*time.Minute), orders, stele.Record{Value: noise(2 * large)}))
+
+		require.NotEmpty(c, gaveUp)
+		noticed := (<-gaveUp).Sub(failed)
+		c.Logf("noticed after %v, written after %v", noticed, time.Since(failed))
+		require.Positive(c, noticed)
+		require.LessOrEqual(c, noticed, 13*time.Second)
+	})
+}
