@@ -44,7 +44,9 @@ func (n *Nodes) NoteProgress(node storage.NodeID, p netaddr.Progress, now time.T
 	}
 
 	rate, elapsed := n.meters[node].Add(p, now)
-	return rate, elapsed >= crawlTime && rate < crawlRate
+
+	// In a deep queue of this node's own link, a trial would find nothing, and could cost as much as the queue holds.
+	return rate, elapsed >= crawlTime && rate < crawlRate && !p.Queued
 }
 
 // Avoid notes that another node has outrun these.

@@ -262,7 +262,7 @@ func (h *Handle) tryEach(ctx context.Context, nodes []storage.NodeID, s *search)
 		// The link may have recovered since, and the replica be the slow one.
 		rate, elapsed := meter.Add(p, time.Now())
 		rivals := *unasked.Load()
-		if p.Own && elapsed >= maxHeadStart && len(rivals) > 0 && h.choice.trials.Begin(rate, time.Now()) {
+		if p.Own && !p.Queued && elapsed >= maxHeadStart && len(rivals) > 0 && h.choice.trials.Begin(rate, time.Now()) {
 			h.service.host.Go(func() {
 				if h.isOutrun(trials, rate, rivals, q, timeout) {
 					timer.Reset(0)
