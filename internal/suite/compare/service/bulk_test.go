@@ -155,10 +155,11 @@ func (c *cluster) prepareCrawlingPath() (begin, end func()) {
 		source = c.busiestSenderTo(bulkClient, func() { c.patiently("get-document", get) })
 		c.network.SetPath(source, bulkClient, crawling(0))
 
-		over := time.Now().Add(bulkPatience)
+		// The number of calls is fixed, or a faster build would seem to send too much.
 		c.running.Go(func() {
-			for ; time.Now().Before(over); time.Sleep(time.Second / 2) {
+			for range 24 {
 				c.patiently("get-document", get)
+				time.Sleep(time.Second / 2)
 			}
 		})
 	}
