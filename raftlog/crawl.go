@@ -10,7 +10,7 @@ import (
 // A leader whose own link has become thin still commits, but too late for its callers. This file replaces such a
 // leader. Late commits have other causes too, for which an election is no cure, so all of this must hold:
 //
-//   - Commits have been late for a stall period, although the disks of a quorum were idle.
+//   - Commits have been late for two thirds of a stall period, although the disks of a quorum were idle.
 //   - The node has sent little in that time. Otherwise its link is only overloaded.
 //   - Timed probes among the other voters are fast. The leader requests them with hintLate, and each follower
 //     reports its result with hintFastLinks. Older releases ignore the request, so their leader stays.
@@ -97,7 +97,10 @@ func (l *loop) resignIfCrawling(g *Group) {
 	l.sampleLinks(g, core.receptive)
 	slow := func(r ReplicaID) bool { return l.speeds[g.node(r)].atLeast() >= slowSample }
 	prompt := core.quorum(func(r ReplicaID) bool { return core.receptive(r) && !slow(r) })
-	if prompt || ticks < period || core.resignation.resigned || !core.replaceable() || core.Resign() != nil {
+
+	// Writers back off after about a period of failures, which ends the series. The decision must come before that.
+	brief := ticks < period*2/3
+	if prompt || brief || core.resignation.resigned || !core.replaceable() || core.Resign() != nil {
 		return
 	}
 
