@@ -23,7 +23,6 @@ func TestANodeWithoutItsPeersFoundsNoCluster(t *testing.T) {
 
 		for name, cfg := range map[string]stele.Config{
 			"a name of its own":   networked(stele.Config{Name: "node-2"}),
-			"a cluster's name":    networked(stele.Config{Cluster: "shop"}),
 			"disposable":          networked(stele.Config{Disposable: true}),
 			"an empty Join":       {Join: strings.Fields("")},
 			"empty first members": {InitialMembers: []stele.Peer{}},
@@ -38,6 +37,7 @@ func TestANodeWithoutItsPeersFoundsNoCluster(t *testing.T) {
 
 		require.NoError(t, tryOpen(t, stele.Config{Name: "till-7"}), "no other node can reach it")
 		require.NoError(t, tryOpen(t, networked(stele.Config{Name: "node-1"})))
+		require.NoError(t, tryOpen(t, networked(stele.Config{Cluster: "centre"})), "as the centre of a mirror")
 
 		disk := simfs.New(1)
 		require.Error(t, tryOpen(t, networked(stele.Config{FS: disk, Name: "a"})))
