@@ -134,7 +134,7 @@ func TestThreeProcesses(t *testing.T) {
 	defer http.DefaultClient.CloseIdleConnections()
 	nodes := startProcesses(t)
 	a, b, c := nodes[0], nodes[1], nodes[2]
-	require.Equal(t, "created lines: 3 partitions on 3 nodes each\n", mustRun(t, "", "create", "-topic", "lines", "-http", b.http))
+	require.Equal(t, "created lines: 3 partitions on 3 nodes each\n", mustRun(t, "", "create", "-topic", "lines", "-partitions", "3", "-http", b.http))
 	require.Contains(t, mustRun(t, "", "topics", "-http", c.http), "lines  3           3         active")
 
 	// A reader follows through another node from the beginning.
