@@ -127,42 +127,6 @@ func (c *conn) recheckPeer() {
 	}
 }
 
-// tick sends a ping and checks the connection's timeouts. It is called every KeepAlive.
-func (c *conn) tick() {
-	c.out.ping(nil)
-
-	w := &c.watched
-	limit := int(c.t.cfg.PeerTimeout / c.t.cfg.KeepAlive)
-	// A reader that is not blocked in Read is running a handler or applying backpressure, so
-	// the peer is not at fault.
-	w.silent = stagnant(w.silent, &w.reads, &c.reads, c.reading.Load())
-	// A stream's reader may apply backpressure indefinitely.
-	w.stuck = stagnant(w.stuck, &w.writes, &c.writes, c.writing.Load() && c.lane != laneStream)
-	w.idle = stagnant(w.idle, &w.used, &c.used, c.busy != nil && !c.busy())
-
-	switch {
-	case w.silent >= limit:
-		c.close(errSilent)
-	case w.stuck >= limit:
-		c.close(errStuck)
-	case w.idle >= int(c.t.cfg.IdleTimeout/c.t.cfg.KeepAlive):
-		c.close(errIdle)
-	}
-}
-
-// stagnant returns the number of consecutive ticks in which counter has not changed, given the
-// previous number (ticks) and the counter's previous value (seen). It returns 0 if counts is
-// false.
-func stagnant(ticks int, seen *uint64, counter *atomic.Uint64, counts bool) int {
-	now := counter.Load()
-	same := now == *seen
-	*seen = now
-	if same && counts {
-		return ticks + 1
-	}
-	return 0
-}
-
 // receive reads frames and passes them to take until the connection closes. It handles pings
 // and identity updates itself.
 func (c *conn) receive(limit int, take func(kind frameKind, payload []byte) error) error {
@@ -188,41 +152,6 @@ func (c *conn) receive(limit int, take func(kind frameKind, payload []byte) erro
 			return err
 		}
 	}
-}
-
-// readFrame reads the next frame. A client's request first needs space in its quota, which
-// execute releases. One that gets none is rejected here.
-func (c *conn) readFrame(limit int) (frameKind, []byte, error) {
-	if err := c.awaitFrame(); err != nil {
-		return 0, nil, err
-	}
-
-	for c.quota != nil {
-		header, err := c.br.Peek(frameHeaderSize)
-		if err != nil {
-			return 0, nil, err
-		}
-		kind, n, err := parseFrameHeader(header, limit)
-		if err != nil || kind != frameRequest {
-			limit = maxHandshakeBody // the largest other frame is an identity
-			break
-		}
-		if c.quota.admit(c.ctx, n) {
-			break
-		}
-
-		id, err := skipRequest(c.br, n)
-		if err == nil {
-			err = c.rejectCall(id)
-		}
-		if err == nil {
-			err = c.awaitFrame()
-		}
-		if err != nil {
-			return 0, nil, err
-		}
-	}
-	return readFrame(c.br, &c.header, limit)
 }
 
 // reidentify handles an identity frame, which a dialer sends after its identity has changed.
