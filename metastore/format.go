@@ -328,11 +328,13 @@ const (
 	typeIdentified    CommandType = 78
 	// typeVersion10 is not a command. It announces support for version 10.
 	typeVersion10 CommandType = 79
+	// typeVersion11 announces support for version 11 in the same way.
+	typeVersion11 CommandType = 80
 )
 
 // NewestCommand is the newest command type that this build supports. A node announces it when
 // joining and in heartbeats.
-const NewestCommand = typeVersion10
+const NewestCommand = typeVersion11
 
 // errMalformed is wrapped by every decoding error.
 var errMalformed = errors.New("metastore: malformed")

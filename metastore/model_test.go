@@ -240,6 +240,9 @@ func (m *model) needs() CommandType {
 	if m.version == 9 {
 		return typeVersion10 - 1
 	}
+	if m.version == 10 {
+		return typeVersion11 - 1
+	}
 	return NewestCommand
 }
 

@@ -19,6 +19,7 @@ import (
 //	8  types up to 75   disposable members, preferred leaders
 //	9  types up to 78   placement that avoids members, request IDs
 //	10 type 79          streams from other clusters in partitions
+//	11 type 80          reports of those streams
 //
 // A command is not proposed before the cluster has its version. If one reaches the log anyway,
 // it is rejected at apply, but builds that do not know its type can no longer use the state.
@@ -26,7 +27,7 @@ const (
 	firstVersion = 1 // the version of every new cluster
 
 	// NewestVersion is the highest cluster version that this build supports.
-	NewestVersion = 10
+	NewestVersion = 11
 )
 
 // newestAt has the newest command type of each cluster version. A released entry never changes, so
@@ -42,6 +43,7 @@ var newestAt = [NewestVersion + 1]CommandType{
 	8:  typeAdmitDisposable,
 	9:  typeIdentified,
 	10: typeVersion10,
+	11: typeVersion11,
 }
 
 // VersionOf returns the highest cluster version supported by a build with the given newest

@@ -108,5 +108,10 @@ const (
 	MirrorStreams = 10 // partitions remember how far other clusters have been copied into them
 )
 
+// Cluster version 11, supported from release 0.13.0.
+const (
+	MirrorReports = 11 // the sender of a mirror names itself in each request, and reports how it fares
+)
+
 // NewestStoreCommands is the last cluster version that has added commands to the library's stores.
 const NewestStoreCommands = 9
