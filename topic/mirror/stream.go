@@ -23,7 +23,7 @@ const (
 	// callWait limits a call that would otherwise retry for ever. It starts over while the call's bytes move.
 	callWait = 30 * time.Second
 	// idleCheck is how often an idle stream asks whether the destination still has all of its records.
-	idleCheck = time.Minute
+	idleCheck = 10 * time.Minute
 	// measureEvery is how often a stream that does not read asks for the source's end, to know its lag.
 	measureEvery = 5 * time.Second
 	// standbyWait is how long a stream waits for another sender to make progress. It exceeds the time of a request.

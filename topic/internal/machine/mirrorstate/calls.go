@@ -6,6 +6,7 @@ import (
 
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/netaddr"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
 )
@@ -15,22 +16,33 @@ import (
 //	version (1) | 3 (find) | stream ID (16)
 //	version (1) | 4 (append) | at least one of: span (64) | length | batch
 //	version (1) | 5 (list)
+//	version (1) | 7 (signed) | source | partition | another request
+//	version (1) | 8 (relatives)
+//	version (1) | 10 (origin)
 //
-// The response to list is a state, and to forget it is empty. The others get a Reply:
+// From cluster version 11, a sender signs its requests with its stream, so that a member can check the rights to that
+// name without any state. Report and relatives must be signed, and a report is about the signing stream alone.
 //
-//	appended | open (1) | the stream, if it is open
+// The response to list and relatives is a state, to origin an origin, and to forget and to setting the origin it is empty.
+// The others get a Reply:
+//
+//	appended | open (1) | the stream, if it is open | its report, if it has one and the request was signed
 
 // A Reply describes a stream after a request. It may be outdated, which at worst gets the next batch rejected.
 type Reply struct {
 	Appended int // how many of the request's batches it has appended
 	Open     bool
 	Stream   Stream
+	Report   Report
 }
 
 func (r Reply) encode() []byte {
 	b := codec.AppendBool(codec.AppendUvarints(nil, r.Appended), r.Open)
 	if r.Open {
 		b = r.Stream.append(b)
+	}
+	if r.Report != (Report{}) {
+		b = r.Report.append(b)
 	}
 	return b
 }
@@ -42,6 +54,9 @@ func decodeReply(b []byte) (r Reply, _ error) {
 	if r.Open {
 		r.Stream = readStream(&d)
 	}
+	if d.Len() > 0 {
+		r.Report = readReport(&d)
+	}
 	return r, d.End()
 }
 
@@ -49,9 +64,41 @@ func decodeReply(b []byte) (r Reply, _ error) {
 type Remote struct {
 	Host ext.Host
 	To   ext.Partition
+	// Sender, if it has a name, is the stream that the requests are about.
+	Sender Stream
+}
+
+// TakesReports reports whether the partition's cluster has version 11.
+func (r Remote) TakesReports() bool {
+	return r.Host.Env().Meta.ClusterVersion() >= since.MirrorReports
+}
+
+func sign(sender Stream, request []byte) []byte {
+	return append(sender.appendIdentity(begin(opSigned)), request...)
+}
+
+// unsign returns the stream that has signed a request, and the request inside. The stream has no name if none has.
+func unsign(request []byte) (sender Stream, inner []byte, _ error) {
+	d := newDecoder(request)
+	if d.Byte() != opSigned {
+		return Stream{}, request, d.Err()
+	}
+	sender = readIdentity(d)
+	return sender, d.Rest(), d.Err()
+}
+
+// VersionOf returns the cluster version that a request needs.
+func VersionOf(request []byte) uint64 {
+	if newDecoder(request).Byte() >= opReport {
+		return since.MirrorReports
+	}
+	return since.MirrorStreams
 }
 
 func (r Remote) request(body []byte) ext.Request {
+	if r.Sender.Name != "" && r.TakesReports() {
+		body = sign(r.Sender, body)
+	}
 	return ext.Request{
 		To:         r.To,
 		Feature:    ext.Mirrors,
@@ -110,8 +157,24 @@ func (r Remote) Append(ctx context.Context, b Batches) (Reply, error) {
 }
 
 // List returns the partition's state, which has every change that was committed before the call.
-func (r Remote) List(ctx context.Context) (*State, error) {
-	q := r.request(begin(opList))
+func (r Remote) List(ctx context.Context) (*State, error) { return r.list(ctx, opList) }
+
+// Relatives returns the result of State.Relatives for r.Sender.
+func (r Remote) Relatives(ctx context.Context) ([]Stream, error) {
+	op := byte(opList)
+	if r.TakesReports() {
+		op = opRelatives
+	}
+
+	state, err := r.list(ctx, op)
+	if err != nil {
+		return nil, err
+	}
+	return state.Relatives(r.Sender).Streams(), nil
+}
+
+func (r Remote) list(ctx context.Context, op byte) (*State, error) {
+	q := r.request(begin(op))
 	q.Bulk = new(netaddr.Bulk)
 	response, err := r.Host.Call(ctx, q)
 	if err != nil {
@@ -126,4 +189,32 @@ func (r Remote) Forget(ctx context.Context, name string, source storage.Incarnat
 	q.Writes = true
 	_, err := r.Host.Call(ctx, q)
 	return err
+}
+
+// Report makes one attempt to tell partition 0 how r.Sender fares. It needs TakesReports.
+func (r Remote) Report(ctx context.Context, report Report) (Reply, error) {
+	report.Detail = report.Detail[:min(len(report.Detail), MaxDetail)]
+	q := r.request(encodeReports(streamReport{r.Sender.ID(), report}))
+	q.Once = true // the sender has a newer one by the time of the next attempt
+	return r.ask(ctx, q)
+}
+
+// SetOrigin tells a partition what it has been restored from. It needs TakesReports.
+func (r Remote) SetOrigin(ctx context.Context, o Origin) error {
+	_, err := r.Host.Call(ctx, r.request(encodeOrigin(o)))
+	return err
+}
+
+// Origin returns what the partition has been restored from, if that is known.
+func (r Remote) Origin(ctx context.Context) (Origin, error) {
+	if !r.TakesReports() {
+		return Origin{}, nil
+	}
+
+	response, err := r.Host.Call(ctx, r.request(begin(opOrigin)))
+	if err != nil {
+		return Origin{}, err
+	}
+	d := codec.NewDecoder(response, errMalformed)
+	return readOrigin(&d), d.End()
 }

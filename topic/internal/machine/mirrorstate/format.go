@@ -15,9 +15,12 @@ import (
 //	source   name | incarnation (16)
 //	stream   source | partition | home | epoch | offset | guard | fingerprint | lost | active (a varint)
 //	streams  count | each stream, by rising name, incarnation and partition
-//	state    version (1) | streams
+//	state    1 (1) | streams
+//	         2 (1) | streams | the report of each | origin       only if there is a report or an origin
 //	command  version (1) | 1 (open) | among | streams
 //	         version (1) | 2 (forget) | source
+//
+// The files report.go and origin.go have the rest of what cluster version 11 has added.
 //
 // A span is the body of a batch's relay clause, so that older clients and releases can read the batch. The
 // spans of package copystate are shorter. Its integers are little-endian.
@@ -33,6 +36,8 @@ import (
 //	    56    8  lost
 const (
 	version = 1
+	// fullState is the version of a state with reports or an origin.
+	fullState = 2
 
 	// SpanSize is the length by which a mirror's relay clause is recognized.
 	SpanSize = 64
@@ -49,6 +54,13 @@ const (
 	opFind   = 3
 	opAppend = 4
 	opList   = 5
+
+	// These need cluster version 11.
+	opReport    = 6
+	opSigned    = 7
+	opRelatives = 8
+	opSetOrigin = 9
+	opOrigin    = 10
 )
 
 func begin(op byte) []byte { return []byte{version, op} }
@@ -85,6 +97,12 @@ func (s Stream) appendIdentity(b []byte) []byte {
 	return codec.AppendUvarints(appendSource(b, s.Name, s.Source.Incarnation), s.Source.Index)
 }
 
+func readIdentity(d *codec.Decoder) (s Stream) {
+	s.Name, s.Source.Incarnation = readSource(d)
+	s.Source.Index = d.Uvarint32()
+	return s
+}
+
 func (s Stream) append(b []byte) []byte {
 	b = s.appendIdentity(b)
 	b = codec.AppendUvarints(b, s.Home, s.Mark.Epoch)
@@ -92,9 +110,8 @@ func (s Stream) append(b []byte) []byte {
 	return binary.AppendVarint(b, s.Active)
 }
 
-func readStream(d *codec.Decoder) (s Stream) {
-	s.Name, s.Source.Incarnation = readSource(d)
-	s.Source.Index = d.Uvarint32()
+func readStream(d *codec.Decoder) Stream {
+	s := readIdentity(d)
 	s.Home = uint32(d.UvarintMax(maxPartitions - 1))
 	s.Mark.Epoch = d.Uvarint32()
 	s.Mark.Offset = storage.Offset(d.UvarintMax(math.MaxInt64))
@@ -170,12 +187,33 @@ func Read(data []byte) (*State, error) {
 	}
 
 	d := codec.NewDecoder(data, errMalformed)
-	d.Version(version)
-	for _, stream := range readStreams(&d) {
+	full := d.Version(fullState) == fullState
+	streams := readStreams(&d)
+	for _, stream := range streams {
 		s.streams[stream.ID()] = stream
+	}
+
+	if full {
+		for _, stream := range streams {
+			s.report([]streamReport{{stream.ID(), readReport(&d)}})
+		}
+		s.origin = readOrigin(&d)
 	}
 	return s, d.End()
 }
 
 // Append implements ext.Machine.
-func (s *State) Append(b []byte) []byte { return appendStreams(append(b, version), s.Streams()) }
+func (s *State) Append(b []byte) []byte {
+	streams := s.Streams()
+
+	// Replicas of cluster version 10 must have the same bytes.
+	if len(s.reports) == 0 && s.origin == (Origin{}) {
+		return appendStreams(append(b, version), streams)
+	}
+
+	b = appendStreams(append(b, fullState), streams)
+	for _, stream := range streams {
+		b = s.reports[stream.ID()].append(b)
+	}
+	return s.origin.append(b)
+}

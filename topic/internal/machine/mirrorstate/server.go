@@ -3,97 +3,133 @@ package mirrorstate
 import (
 	"context"
 	"errors"
+	"time"
 
 	"github.com/stelelog/stele/internal/codec"
-	"github.com/stelelog/stele/internal/permit"
-	"github.com/stelelog/stele/topic/auth"
 	"github.com/stelelog/stele/topic/internal/ext"
 )
 
-// Classify reports to n what a client needs to send a request.
-func Classify(n *permit.Needs, p ext.Partition, request []byte) {
-	d := newDecoder(request)
-	switch op := d.Byte(); {
-	case n.Fail(d.Err()):
-	case op == opList:
-		n.Topic(auth.Describe, p.Incarnation)
-	case op == opForget:
-		n.Topic(auth.Alter, p.Incarnation)
-	default:
-		n.Topic(auth.Write, p.Incarnation)
-	}
-}
-
 // Serve answers a request.
 func Serve(ctx context.Context, l ext.Appender, request []byte) ([]byte, error) {
+	sender, request, err := unsign(request)
+	if err != nil {
+		return nil, err
+	}
+
 	d := newDecoder(request)
+	var reply Reply
 	switch op := d.Byte(); op {
 	case opFind:
 		var id ID
 		d.Fill(id[:])
-		return find(l, id).encode(), d.End()
-
+		reply, err = find(l, id), d.End()
 	case opOpen:
-		return serveOpen(ctx, l, d, request)
-
+		reply, err = serveOpen(ctx, l, d, request)
 	case opAppend:
-		return serveAppend(ctx, l, d)
+		reply, err = serveAppend(ctx, l, d)
+	case opReport:
+		reply, err = serveReport(ctx, l, d, sender)
 
 	case opForget:
 		readSource(d)
-		if err := d.End(); err != nil {
-			return nil, err
-		}
-		_, err := l.Propose(ctx, request)
-		return nil, err
+		return propose(ctx, l, d, request)
+	case opSetOrigin:
+		readOrigin(d)
+		return propose(ctx, l, d, request)
 
 	case opList:
-		if err := l.Barrier(ctx); err != nil {
-			return nil, err
-		}
-		var state []byte
-		l.View(func(m ext.Machine) { state = m.Append(nil) })
-		return state, d.End()
+		return view(ctx, l, d, func(s *State) []byte { return s.Append(nil) })
+	case opRelatives:
+		return view(ctx, l, d, func(s *State) []byte { return s.Relatives(sender).Append(nil) })
+	case opOrigin:
+		return view(ctx, l, d, func(s *State) []byte { return s.origin.append(nil) })
 
 	default:
 		d.Failf("request %d", op)
-		return nil, d.Err()
+		err = d.Err()
 	}
+	if err != nil {
+		return nil, err
+	}
+
+	// A sender that does not sign cannot decode a report.
+	if sender.Name == "" {
+		reply.Report = Report{}
+	}
+	return reply.encode(), nil
+}
+
+// propose commits a command that d has read to its end.
+func propose(ctx context.Context, l ext.Leader, d *codec.Decoder, command []byte) ([]byte, error) {
+	if err := d.End(); err != nil {
+		return nil, err
+	}
+	_, err := l.Propose(ctx, command)
+	return nil, err
+}
+
+// view answers a request that d has read to its end, from a state that has every change committed before it.
+func view(ctx context.Context, l ext.Leader, d *codec.Decoder, encode func(*State) []byte) (response []byte, _ error) {
+	if err := d.End(); err != nil {
+		return nil, err
+	}
+	if err := l.Barrier(ctx); err != nil {
+		return nil, err
+	}
+	l.View(func(m ext.Machine) { response = encode(m.(*State)) })
+	return response, nil
+}
+
+func serveReport(ctx context.Context, l ext.Leader, d *codec.Decoder, sender Stream) (Reply, error) {
+	reports := readReports(d)
+	if len(reports) != 1 || reports[0].id != sender.ID() {
+		d.Failf("a report must be about the stream that has signed it")
+	}
+	if err := d.End(); err != nil {
+		return Reply{}, err
+	}
+
+	reports[0].Contact = time.Now().UnixMilli()
+	_, err := l.Propose(ctx, encodeReports(reports...))
+	return find(l, sender.ID()), err
 }
 
 func find(l ext.Leader, id ID) (r Reply) {
-	l.View(func(m ext.Machine) { r.Stream, r.Open = m.(*State).Find(id) })
+	l.View(func(m ext.Machine) {
+		r.Stream, r.Open = m.(*State).Find(id)
+		r.Report = m.(*State).Report(id)
+	})
 	return r
 }
 
 // serveOpen responds with the last of the streams.
-func serveOpen(ctx context.Context, l ext.Leader, d *codec.Decoder, request []byte) ([]byte, error) {
+func serveOpen(ctx context.Context, l ext.Leader, d *codec.Decoder, request []byte) (Reply, error) {
 	d.UvarintMax(maxPartitions)
 	streams := readStreams(d)
 	if len(streams) == 0 {
 		d.Failf("no streams")
 	}
 	if err := d.End(); err != nil {
-		return nil, err
+		return Reply{}, err
 	}
 
 	// A sender opens its stream whenever it starts, which should cost no log entry.
 	last := streams[len(streams)-1].ID()
 	if len(streams) > 1 || !find(l, last).Open {
 		if _, err := l.Propose(ctx, request); err != nil {
-			return nil, err
+			return Reply{}, err
 		}
 	}
-	return find(l, last).encode(), nil
+	return find(l, last), nil
 }
 
-func serveAppend(ctx context.Context, l ext.Appender, d *codec.Decoder) ([]byte, error) {
+func serveAppend(ctx context.Context, l ext.Appender, d *codec.Decoder) (Reply, error) {
 	for appended := 0; ; {
 		encoded := d.Take(SpanSize)
 		batch := d.Bytes(d.Len())
 		span, err := decodeSpan(encoded)
 		if err != nil || d.Failed() {
-			return nil, errMalformed
+			return Reply{}, errMalformed
 		}
 
 		// Admit decides. This check only keeps a batch that it would refuse out of the log.
@@ -105,13 +141,13 @@ func serveAppend(ctx context.Context, l ext.Appender, d *codec.Decoder) ([]byte,
 		if err == nil {
 			appended++
 		} else if !errors.Is(err, errMoved) {
-			return nil, err
+			return Reply{}, err
 		}
 
 		if err != nil || d.Len() == 0 {
 			r := find(l, span.Stream)
 			r.Appended = appended
-			return r.encode(), nil
+			return r, nil
 		}
 	}
 }

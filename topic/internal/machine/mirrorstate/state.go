@@ -78,10 +78,17 @@ type Span struct {
 // State holds the streams of a partition. It implements ext.Machine.
 type State struct {
 	streams map[ID]Stream
+	reports map[ID]Report // of open streams
+	origin  Origin
 }
 
 // New returns the initial state.
-func New() *State { return &State{streams: map[ID]Stream{}} }
+func New() *State {
+	return &State{
+		streams: map[ID]Stream{},
+		reports: map[ID]Report{},
+	}
+}
 
 // Find returns a stream, if it is open.
 func (s *State) Find(id ID) (Stream, bool) {
@@ -135,6 +142,18 @@ func (s *State) Apply(e ext.Entry, command []byte) (any, error) {
 			s.forget(name, source)
 		}
 
+	case opReport:
+		reports := readReports(d)
+		if d.End() == nil {
+			s.report(reports)
+		}
+
+	case opSetOrigin:
+		origin := readOrigin(d)
+		if d.End() == nil {
+			s.origin = origin
+		}
+
 	default:
 		d.Failf("command %d", op)
 	}
@@ -173,13 +192,27 @@ func (s *State) emptiest(among uint32) uint32 {
 }
 
 func (s *State) forget(name string, source storage.Incarnation) {
-	maps.DeleteFunc(s.streams, func(_ ID, stream Stream) bool {
-		return stream.Name == name && stream.Source.Incarnation == source
-	})
+	for id, stream := range s.streams {
+		if stream.Name == name && stream.Source.Incarnation == source {
+			delete(s.streams, id)
+			delete(s.reports, id)
+		}
+	}
+}
+
+// Relatives returns the streams that have the name of a stream, but come from another topic.
+func (s *State) Relatives(of Stream) *State {
+	some := New()
+	for id, stream := range s.streams {
+		if stream.Name == of.Name && stream.Source.Incarnation != of.Source.Incarnation {
+			some.streams[id] = stream
+		}
+	}
+	return some
 }
 
 // Merge returns the streams of a topic, given the states of its partitions in order. Each has the mark of
-// its home, or the one that partition 0 has for it if it is not open there yet.
+// its home, or the one that partition 0 has for it if it is not open there yet. It leaves out the reports.
 func Merge(partitions []*State) *State {
 	all := New()
 	for p, s := range partitions {

@@ -44,24 +44,56 @@ func samples(t testing.TB) [][]byte {
 	}
 }
 
-func TestGoldenFormats(t *testing.T) {
-	var got string
-	for _, b := range samples(t) {
-		got += fmt.Sprintf("%x\n", b)
+var (
+	stuck    = streamReport{shop.ID(), Report{Contact: 10, Lag: 11, Reason: Diverged, Detail: "detail", DivergedAt: shop.Mark.Mark}}
+	restored = Origin{Topic: storage.Incarnation{12}, End: ext.Mark{Epoch: 13, Offset: 14}}
+)
+
+func samplesOfVersion11(t testing.TB) [][]byte {
+	commands := [][]byte{encodeReports(stuck), encodeOrigin(restored)}
+	s := stateOf(t, shop)
+	for _, command := range commands {
+		_, err := s.Apply(ext.Entry{}, command)
+		require.NoError(t, err)
 	}
 
-	want, err := os.ReadFile("testdata/formats-v1.golden")
-	require.NoError(t, err, got)
-	require.Equal(t, string(want), got, "a changed format needs a new version")
+	return append(commands,
+		s.Append(nil),
+		sign(shop, begin(opRelatives)),
+		Reply{Open: true, Stream: shop, Report: stuck.Report}.encode(),
+	)
+}
+
+func TestGoldenFormats(t *testing.T) {
+	for file, all := range map[string][][]byte{"formats-v1.golden": samples(t), "formats-v2.golden": samplesOfVersion11(t)} {
+		var got string
+		for _, b := range all {
+			got += fmt.Sprintf("%x\n", b)
+		}
+
+		want, err := os.ReadFile("testdata/" + file)
+		require.NoError(t, err, got)
+		require.Equal(t, string(want), got, "a changed format needs a new version")
+	}
+}
+
+func TestAReportEndsWithItsStream(t *testing.T) {
+	s := stateOf(t, shop)
+	for _, command := range [][]byte{encodeReports(stuck), encodeForget(shop.Name, shop.Source.Incarnation), encodeReports(stuck)} {
+		_, err := s.Apply(ext.Entry{}, command)
+		require.NoError(t, err)
+	}
+	require.Equal(t, New(), s)
 }
 
 func FuzzFormats(f *testing.F) {
-	for _, b := range samples(f) {
+	for _, b := range append(samples(f), samplesOfVersion11(f)...) {
 		f.Add(b)
 	}
 
 	f.Fuzz(func(t *testing.T, data []byte) {
 		_, _ = decodeReply(data)
+		_, _, _ = unsign(data)
 
 		applied := stateOf(t, shop)
 		_, _ = applied.Apply(ext.Entry{}, data)
