@@ -4,7 +4,9 @@ import (
 	"context"
 
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/internal/since"
+	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/mirrorstate"
 )
 
@@ -60,4 +62,15 @@ func (r *restore) restoreMirrors(ctx context.Context) error {
 		}
 	}
 	return r.runAll(ctx, steps)
+}
+
+// noteOrigin tells a restored partition where the backup of its original ended, so that its mirrors can continue there.
+func (r *restore) noteOrigin(ctx context.Context, t *stagedTopic, p uint32, end ext.Mark) error {
+	remote := mirrorstate.Remote{Host: r.source, To: t.partition(p)}
+
+	// A mirror copies no store, and starts at offset 0 anyway.
+	if reserved.Is(t.Name) || end.Offset == 0 || !remote.TakesReports() {
+		return nil
+	}
+	return remote.SetOrigin(ctx, mirrorstate.Origin{Topic: t.header.incarnation, End: end})
 }

@@ -410,7 +410,10 @@ func (r *restore) finishPartition(ctx context.Context, t *stagedTopic, p uint32,
 	zero, err := fetch.Resume(ctx, r.source, t.partition(p), ext.Position{})
 	t.tails[p].end = end
 	t.epochs[p] = zero.Epoch
-	return err
+	if err != nil {
+		return err
+	}
+	return r.noteOrigin(ctx, t, p, s.end.Mark)
 }
 
 // restoreSettings gives the topics the last backup's settings, except those of configure.

@@ -50,6 +50,8 @@ func Essential(id ext.ID, command []byte) bool {
 	case ext.Compaction:
 		c, _ := compact.DecodeCommand(command)
 		return c.Op >= compact.OpFinish
+	case ext.Mirrors:
+		return !mirrorstate.IsProbe(command)
 	}
 	return true
 }

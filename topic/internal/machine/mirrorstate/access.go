@@ -18,7 +18,7 @@ func Classify(n *permit.Needs, p ext.Partition, request []byte) {
 	case n.Fail(d.Err()):
 	case op == opList:
 		n.Topic(auth.Describe, p.Incarnation)
-	case op == opOrigin:
+	case op == opOrigin, op == opFingerprint:
 		n.Topic(auth.Read, p.Incarnation)
 	case op == opForget, op == opSetOrigin:
 		n.Topic(auth.Alter, p.Incarnation)

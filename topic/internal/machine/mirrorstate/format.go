@@ -20,7 +20,7 @@ import (
 //	command  version (1) | 1 (open) | among | streams
 //	         version (1) | 2 (forget) | source
 //
-// The files report.go and origin.go have the rest of what cluster version 11 has added.
+// The files report.go, origin.go, fingerprint.go and probe.go have the rest of what cluster version 11 has added.
 //
 // A span is the body of a batch's relay clause, so that older clients and releases can read the batch. The
 // spans of package copystate are shorter. Its integers are little-endian.
@@ -56,11 +56,13 @@ const (
 	opList   = 5
 
 	// These need cluster version 11.
-	opReport    = 6
-	opSigned    = 7
-	opRelatives = 8
-	opSetOrigin = 9
-	opOrigin    = 10
+	opReport      = 6
+	opSigned      = 7
+	opRelatives   = 8
+	opSetOrigin   = 9
+	opOrigin      = 10
+	opFingerprint = 11
+	opProbe       = 12
 )
 
 func begin(op byte) []byte { return []byte{version, op} }

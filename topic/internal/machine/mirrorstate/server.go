@@ -36,7 +36,11 @@ func Serve(ctx context.Context, l ext.Appender, request []byte) ([]byte, error) 
 	case opSetOrigin:
 		readOrigin(d)
 		return propose(ctx, l, d, request)
+	case opProbe:
+		return propose(ctx, l, d, request)
 
+	case opFingerprint:
+		return serveFingerprint(l, d)
 	case opList:
 		return view(ctx, l, d, func(s *State) []byte { return s.Append(nil) })
 	case opRelatives:

@@ -154,6 +154,9 @@ func (s *State) Apply(e ext.Entry, command []byte) (any, error) {
 			s.origin = origin
 		}
 
+	case opProbe:
+		return nil, d.End()
+
 	default:
 		d.Failf("command %d", op)
 	}

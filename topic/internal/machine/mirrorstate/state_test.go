@@ -61,6 +61,8 @@ func samplesOfVersion11(t testing.TB) [][]byte {
 		s.Append(nil),
 		sign(shop, begin(opRelatives)),
 		Reply{Open: true, Stream: shop, Report: stuck.Report}.encode(),
+		encodeFingerprint(15),
+		begin(opProbe),
 	)
 }
 
