@@ -19,16 +19,22 @@ var (
 		OfClients: true,
 		Title:     "The mirror of topic {topic} from {worker} is refused",
 		Advice: "Fix the cause in the detail, such as a missing topic, a wrong secret or a missing right. " +
-			"The mirror then continues within a minute.",
+			"The mirror then continues within five minutes.",
 	}
 	MirrorRecordRefused = MirrorRefused.variant("If the destination does not take a record",
 		"Change the destination so that it takes the record, for example by raising its limit on the size of records. "+
 			"To give the record up instead, `stele trim` the source past the offset in the detail. "+
 			"In a compacted source, write a new value for its key, and run `stele compact`.")
 	MirrorDiverged = MirrorRefused.variant("If the destination has records that the source lacks",
-		"The source's disk is an older copy, or a clone of it runs under the same name. The source must be copied anew, "+
-			"so first restart it with a time in `Config.Start` if records must not repeat. Then give a clone its own name, "+
-			"or run `stele mirror forget -source {worker} -topic TOPIC` on the destination.")
+		"The source's disk is an older copy or an image, or a clone of it runs under the same name. Give a clone its own name. "+
+			"Otherwise run `stele mirror forget -source {worker} -topic TOPIC` on the destination. The source is then copied "+
+			"from its start, which repeats the records that it has in common with the earlier disk.")
+	MirrorLostKeys = MirrorRefused.variant("If a compacted source has lost records that were copied",
+		"The destination may have keys and values that the source no longer has. Delete the destination's topic and create it again, "+
+			"and the mirror fills it. If other sources feed that topic, run `stele mirror forget -source {worker} -topic TOPIC -id ID` "+
+			"with the id in the detail instead. That copies all values again, but leaves the extra keys in place.")
+	MirrorCircle = MirrorRefused.variant("If a pulled record came from the destination",
+		"The mirrors form a circle. Pull into a topic that is not pushed, by setting `Config.To`.")
 	MirrorMissedDelete = MirrorRefused.variant("If the source has removed tombstones that were not copied",
 		"The destination may have keys that the source has deleted. Delete the destination's topic and create it again, "+
 			"and the mirror fills it. If other sources feed that topic, run `stele mirror forget -source {worker} -topic TOPIC` instead, "+

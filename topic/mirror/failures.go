@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -13,12 +14,36 @@ import (
 	"github.com/stelelog/stele/internal/problem"
 )
 
-// The pauses between attempts double from firstPause. What needs a person is tried less often.
+// The pauses between attempts double from firstPause.
 const (
-	firstPause      = 50 * time.Millisecond
-	maxOutagePause  = 5 * time.Second
+	firstPause     = 50 * time.Millisecond
+	maxOutagePause = 5 * time.Second
+	// maxRefusedPause is for a connection that the other cluster refuses.
 	maxRefusedPause = 30 * time.Second
+
+	// Each attempt of a blocked mirror costs traffic, and the cause may last for days. So it pauses for a share of the
+	// time that it has been blocked, up to maxBlockedPause.
+	blockedShare    = 5
+	maxBlockedPause = 5 * time.Minute
 )
+
+// An unconnectedError says why a Remote has no client. The Remote spaces its own attempts.
+type unconnectedError struct{ error }
+
+func (e unconnectedError) Unwrap() error { return e.error }
+
+// isBlocked reports whether an attempt has failed although the link works.
+func isBlocked(err error) bool {
+	if _, unconnected := errors.AsType[unconnectedError](err); unconnected {
+		return false
+	}
+	return errors.Is(err, errNotTaken) || kindOf(err) != problem.MirrorStalled
+}
+
+// pauseLimit returns the longest pause of a mirror that has been blocked for some time.
+func pauseLimit(blocked time.Duration) time.Duration {
+	return min(max(blocked/blockedShare, maxOutagePause), maxBlockedPause)
+}
 
 // kindOf returns the problem that an error amounts to if it lasts.
 func kindOf(err error) *problem.Kind {
@@ -31,6 +56,10 @@ func kindOf(err error) *problem.Kind {
 		return problem.MirrorRecordRefused
 	case errors.Is(err, errDiverged):
 		return problem.MirrorDiverged
+	case errors.Is(err, errLostKeys):
+		return problem.MirrorLostKeys
+	case errors.Is(err, errCircle):
+		return problem.MirrorCircle
 	case errors.Is(err, stele.ErrMissedDelete):
 		return problem.MirrorMissedDelete
 	case tooOld, stele.OutcomeOf(err) == stele.OutcomeRefused:
@@ -52,6 +81,8 @@ type failures struct {
 	subject problem.Subject
 	log     *zap.Logger
 
+	began    time.Time // of the first failure, or zero
+	blocked  time.Time // since when all failures have been blocked ones, or zero
 	pause    time.Duration
 	trackers map[*problem.Kind]*problem.Tracker
 }
@@ -83,7 +114,17 @@ func (f *failures) pauseAfter(ctx context.Context, err error) {
 	}
 	f.trackers[kind].Fail(f.subject, err)
 
-	f.pause = backoff.Next(f.pause, firstPause, longestPause(err))
+	now := time.Now()
+	f.began = cmp.Or(f.began, now)
+	limit := maxOutagePause
+	if isBlocked(err) {
+		f.blocked = cmp.Or(f.blocked, now)
+		limit = pauseLimit(now.Sub(f.blocked))
+	} else {
+		f.blocked = time.Time{}
+	}
+
+	f.pause = backoff.Next(f.pause, firstPause, limit)
 	_ = clock.Sleep(ctx, f.pause, nil)
 }
 
@@ -98,6 +139,8 @@ func (f *failures) logFirst(kind *problem.Kind, err error) {
 // end notes progress, or the end of the loop.
 func (f *failures) end() {
 	f.endAllBut(nil)
+	f.began = time.Time{}
+	f.blocked = time.Time{}
 	f.pause = 0
 }
 

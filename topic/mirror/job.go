@@ -17,10 +17,12 @@ import (
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/access"
 	"github.com/stelelog/stele/topic/internal/access/tap"
 	"github.com/stelelog/stele/topic/internal/admit"
 	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/machine/mirrorstate"
 )
 
 const (
@@ -35,13 +37,15 @@ var errSameCluster = raftlog.Refused(errors.New("the source and the destination 
 // A job is one call of Push or Pull. It runs one session after another. A session lasts as long as its client and its
 // two topics exist, and has a goroutine for each stream.
 type job struct {
-	cfg       Config
-	direction direction
-	node      *stele.Node
-	remote    *Remote
-	slots     chan struct{} // has an element for each request in progress
-	builders  batch.Builders
-	lost      atomic.Uint64
+	cfg            Config
+	direction      direction
+	node           *stele.Node
+	remote         *Remote
+	slots          chan struct{} // has an element for each request in progress
+	builders       batch.Builders
+	lost           atomic.Uint64
+	kept           atomic.Int64 // the bytes of the refused records that its streams keep
+	warnedOfCircle sync.Once
 
 	mu      sync.Mutex
 	streams []*stream // of the latest session
@@ -51,6 +55,7 @@ type job struct {
 type side struct {
 	tap.Source
 	env      ext.Env
+	loader   access.Loader
 	topic    metastore.Topic // as of the start of the session
 	isClient bool
 }
@@ -98,7 +103,7 @@ func (j *job) runOnNode(ctx context.Context) (err error) {
 func (j *job) session(ctx context.Context, opened func()) error {
 	client, err := j.remote.await(ctx)
 	if err != nil {
-		return err
+		return unconnectedError{err}
 	}
 	ctx, end := client.Internals().Bind(ctx)
 	defer end(new(error))
@@ -147,6 +152,7 @@ func openSide(ctx context.Context, node *stele.Node, name string, version uint64
 	return &side{
 		Source:   source,
 		env:      source.Env(),
+		loader:   source.Loader,
 		topic:    topics[0],
 		isClient: node.Internals().RequireMember("") != nil,
 	}, nil
@@ -161,9 +167,25 @@ func (s *side) current() (metastore.Topic, error) {
 	return t, err
 }
 
+// partition returns one of the topic's partitions, for requests about a stream.
+func (s *side) partition(index uint32, sender mirrorstate.Stream) mirrorstate.Remote {
+	return mirrorstate.Remote{
+		Host:   s,
+		To:     ext.Partition{Incarnation: s.topic.Incarnation, Index: index},
+		Sender: sender,
+	}
+}
+
 // runStreams copies the source's partitions, and those that are added, until ctx ends or a topic is deleted.
 func (j *job) runStreams(ctx context.Context, from, to *side) error {
+	j.setStreams(nil) // those of the last session may be of other topics
+
 	g, ctx := errgroup.WithContext(ctx)
+	g.Go(func() error { return j.sendReports(ctx) })
+	if j.cfg.DeleteDelivered {
+		g.Go(func() error { return j.deleteDelivered(ctx) })
+	}
+
 	g.Go(func() error {
 		var streams []*stream
 		for {
@@ -196,12 +218,15 @@ func (j *job) setStreams(streams []*stream) {
 	j.streams = streams
 }
 
-func (j *job) describe() status.Mirror {
+func (j *job) currentStreams() []*stream {
 	j.mu.Lock()
 	defer j.mu.Unlock()
+	return j.streams
+}
 
+func (j *job) describe() status.Mirror {
 	m := status.Mirror{Lost: j.lost.Load()}
-	for _, s := range j.streams {
+	for _, s := range j.currentStreams() {
 		if lag := s.lag.Load(); lag != lagUnknown {
 			m.Lag += lag
 			m.LagKnown = true

@@ -12,10 +12,13 @@
 // stream's position in the same log entry as the records. The sender keeps no state, so it can stop or crash at any time.
 // Many sources can feed one topic, and several nodes can run the same mirror.
 //
-// A record keeps its key, value, headers and timestamp, and gets up to two more headers:
+// A record keeps its key, value, headers and timestamp, and gets these headers:
 //
 //	stele-mirror-source   the Config.Name of its source
-//	stele-mirror-lost     how many records before it the source removed before they were copied, in decimal
+//	stele-mirror-via      an ID of the topic that it came from, by which it is kept from returning there
+//	stele-mirror-lost     how many records before it the source removed before they were copied, in decimal, if any
+//
+// A record that already has the first of these keeps it under the name stele-mirror-earlier-source.
 //
 // The destination needs cluster version 10. The manual's page on mirrors, docs/mirrors.md, has the limits.
 package mirror
@@ -24,7 +27,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"time"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/invalid"
@@ -41,13 +43,14 @@ type Config struct {
 	// Name identifies the source at the destination, and follows the rules for the name of a topic. The default is the name
 	// of the source's cluster. Give each device its own name, and keep it: under another name, everything is copied again.
 	Name string
-	// Start is where a stream begins that the destination does not know. The default is the first record. A source
-	// topic that was recreated or restored has new streams. Prefer a fixed FromTime to FromEnd, which stands for
-	// the time of each call: a restart before the first contact then leaves out the records that were written until then.
-	Start stele.Start
+	// DeleteDelivered makes Push delete the source's records about a minute after the destination has them, whether or
+	// not a consumer group or another mirror has read them. It waits for queues, child topics and backups. The user of the
+	// source needs the right to delete records. A destination that is later restored from a backup cannot get those
+	// records again. Pull and a compacted source refuse it.
+	DeleteDelivered bool
 }
 
-// Push copies a topic of node's cluster to the remote cluster. node may be a member or a client. The user of the
+// Push copies a topic of node's cluster to the remote cluster, from its first record. node may be a member or a client. The user of the
 // source needs the right to read, and that of the destination the right to write.
 //
 // Push runs until ctx ends, and then returns ctx.Err(). It returns an error that matches stele.ErrClosed once node or r is
@@ -79,13 +82,15 @@ func (r *Remote) run(ctx context.Context, node *stele.Node, cfg Config, d direct
 		return invalid.Field("ctx", "nil", "a context")
 	case node == nil:
 		return invalid.Field("node", "nil", "a member or client")
+	case cfg.DeleteDelivered && d == pull: // other devices may pull the same topic
+		return invalid.Field("Config.DeleteDelivered", "true", "false, except for Push")
 	}
 
 	cluster := r.cluster
 	if d == push {
 		cluster = node.Internals().Status().Cluster
 	}
-	cfg, err := cfg.resolve(cluster, time.Now())
+	cfg, err := cfg.resolve(cluster)
 	if err != nil {
 		return err
 	}
@@ -101,15 +106,9 @@ func (r *Remote) run(ctx context.Context, node *stele.Node, cfg Config, d direct
 }
 
 // resolve validates c and returns it with its defaults. cluster is the name of the source's cluster.
-func (c Config) resolve(cluster string, now time.Time) (Config, error) {
+func (c Config) resolve(cluster string) (Config, error) {
 	c.To = cmp.Or(c.To, c.Topic)
 	c.Name = cmp.Or(c.Name, cluster)
-
-	// The first contact may be days away, and the records written until then must not be left out.
-	if c.Start == stele.FromEnd() {
-		c.Start = stele.FromTime(now.Add(time.Nanosecond)) // append times are whole milliseconds, and this is the next
-	}
-
 	return c, cmp.Or(checkName("Topic", c.Topic), checkName("To", c.To), checkName("Name", c.Name))
 }
 

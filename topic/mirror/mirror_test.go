@@ -33,12 +33,17 @@ func TestARecordArrivesWholeAndNamesItsSource(t *testing.T) {
 		device.pushTo(centre)
 		centre.expect("v ")
 
+		source, err := device.Current().DescribeTopic(device.Ctx, readings)
+		require.NoError(w, err)
 		for i, got := range centre.Read(readings) {
 			want := records[i]
 			require.Equal(w, want.Key, got.Key)
 			require.Equal(w, want.Value, got.Value)
 			require.Equal(w, want.Timestamp.UnixMilli(), got.Timestamp.UnixMilli())
-			require.Equal(w, append(want.Headers, stele.Header{Key: "stele-mirror-source", Value: []byte("shop")}), got.Headers)
+			require.Equal(w, append(want.Headers,
+				stele.Header{Key: "stele-mirror-source", Value: []byte("shop")},
+				stele.Header{Key: "stele-mirror-via", Value: []byte(source.Incarnation.String()[:16])},
+			), got.Headers)
 		}
 	})
 }
@@ -113,6 +118,9 @@ func TestWhatEndsAMirror(t *testing.T) {
 			require.ErrorAs(w, centre.dial().Push(device.Ctx, device.Current(), bad), new(*stele.InvalidError))
 		}
 		require.ErrorAs(w, centre.dial().Pull(device.Ctx, nil, cfg), new(*stele.InvalidError))
+
+		err := centre.dial().Pull(device.Ctx, device.Current(), Config{Topic: readings, DeleteDelivered: true})
+		require.ErrorAs(w, err, new(*stele.InvalidError))
 
 		noAddress := centre.dial(func(c *stele.ClientConfig) { c.Addrs = nil })
 		require.ErrorAs(w, noAddress.Push(device.Ctx, device.Current(), cfg), new(*stele.ConfigError))
@@ -240,7 +248,7 @@ func TestTheRightsToReadAndToWriteSuffice(t *testing.T) {
 		}
 
 		allowed := w.device(one)
-		allowed.start(as("reader").Pull, Config{Start: stele.FromTime(time.Unix(1, 0))})
+		allowed.start(as("reader").Pull, Config{})
 		allowed.expect("a")
 	})
 }
@@ -319,46 +327,18 @@ func TestAddingPartitionsRepeatsNothing(t *testing.T) {
 	})
 }
 
-func TestStartAppliesOnlyToANewStream(t *testing.T) {
+func TestAPartitionThatIsAddedWhileTheMirrorIsOffIsCopiedWhole(t *testing.T) {
 	run(t, func(w *world) {
 		centre := w.centre(1, one)
 		device := w.device(one)
-		device.put("old")
-		time.Sleep(time.Second)
-
-		// What is written before the first contact is after the start.
-		w.network.SetLink(uplink, offline)
-		cfg := Config{Start: stele.FromEnd()}
-		stop := device.start(centre.dial().Push, cfg)
-		time.Sleep(time.Second)
 		device.put("a")
-		time.Sleep(time.Minute)
-		w.network.SetLink(uplink, pipenet.Link{})
+		stop := device.pushTo(centre)
 		centre.expect("a")
-
-		_ = stop()
-		device.put("b")
-		time.Sleep(time.Second)
-		device.start(centre.dial().Push, cfg)
-		centre.expect("a b")
-
-		device.start(centre.dial().Push, Config{Name: "other", Start: stele.FromOffset(2)})
-		centre.expect("a b b")
-	})
-}
-
-func TestAStreamWithoutRecordsKeepsItsStart(t *testing.T) {
-	run(t, func(w *world) {
-		centre := w.centre(1, one)
-		device := w.device(one)
-		cfg := Config{Start: stele.FromEnd()}
-		stop := device.start(centre.dial().Push, cfg)
-		time.Sleep(10 * time.Second)
 		_ = stop()
 
-		device.put("a")
-		time.Sleep(time.Second)
-		device.start(centre.dial().Push, cfg)
-		centre.expect("a")
+		device.OK(device.Current().AddPartitions(device.Ctx, readings, 2))
+		device.Write(readings, 1, feature.Words("b c")...)
+		device.pushTo(centre)
+		centre.expect("a b c")
 	})
 }

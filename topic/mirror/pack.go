@@ -6,8 +6,9 @@ import (
 	"fmt"
 	"iter"
 	"slices"
-	"strconv"
 	"time"
+
+	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
@@ -20,25 +21,11 @@ import (
 )
 
 const (
-	headerSource = "stele-mirror-source"
-	headerLost   = "stele-mirror-lost"
-
 	// maxRead bounds one read of the source, and maxRequest a request after compression. Both are in bytes, and one
 	// batch or record may exceed them.
 	maxRead    = 2 << 20
 	maxRequest = 4 << 20
 )
-
-// A recordError says why the destination does not take a record.
-type recordError struct {
-	offset storage.Offset
-	err    error
-}
-
-func (e *recordError) Error() string {
-	return fmt.Sprintf("the record at offset %d: %v", e.offset, e.err)
-}
-func (e *recordError) Unwrap() error { return e.err }
 
 // A packet is a request, and the state of its stream once the destination has taken it.
 type packet struct {
@@ -59,6 +46,7 @@ type packer struct {
 	builder     *batch.Builder
 	after       ext.Mark // the mark before the builder's records
 	name        []byte
+	from, to    []byte          // the values of headerVia for the source and the destination
 	headers     []record.Header // reused for each record
 }
 
@@ -76,6 +64,8 @@ func (s *stream) pack(ctx context.Context, node storage.NodeID) (packet, error) 
 		builder:     s.builders.Get(time.Time{}),
 		after:       s.stored.Mark.Mark,
 		name:        []byte(s.stored.Name),
+		from:        viaOf(s.from.topic.Incarnation),
+		to:          viaOf(destination.Incarnation),
 	}
 	defer s.builders.Put(p.builder)
 
@@ -88,6 +78,7 @@ func (s *stream) pack(ctx context.Context, node storage.NodeID) (packet, error) 
 	if p.count > 0 {
 		err = nil
 	}
+	s.keepRefused(err)
 	return p.packet, err
 }
 
@@ -133,7 +124,7 @@ func (p *packer) addAll(ctx context.Context, got tap.Read) (full bool, _ error) 
 		next := got.Next
 		next.Offset = r.offset + 1
 		if err := p.add(ctx, *r.Record, next); err != nil {
-			return false, &recordError{r.offset, err}
+			return false, err
 		}
 	}
 	return false, nil
@@ -152,6 +143,9 @@ func (p *packer) isFull(size int) bool {
 
 // add adds a record, after which the source continues at next.
 func (p *packer) add(ctx context.Context, r record.Record, next ext.Position) error {
+	if cameFrom(&r, p.to) {
+		return p.leaveOutReturning(next)
+	}
 	p.headers = append(p.headers[:0], r.Headers...)
 
 	// A redriven dead letter is normally copied, and the destination's consumers skip it as those of the source do.
@@ -166,15 +160,12 @@ func (p *packer) add(ctx context.Context, r record.Record, next ext.Position) er
 		}
 	}
 
-	p.headers = append(p.headers, record.Header{Key: headerSource, Value: p.name})
-	if p.skipped > 0 {
-		p.headers = append(p.headers, record.Header{Key: headerLost, Value: strconv.AppendUint(nil, p.skipped, 10)})
-	}
+	p.headers = label(p.headers, p.name, p.from, p.skipped)
 	r.Headers = p.headers
 
 	// As for any producer, it is the sender that applies the destination's rules.
 	if err := p.s.to.env.Admit.Check(ctx, &p.destination, r); err != nil {
-		return err
+		return newRecordError(next.Offset-1, r, err)
 	}
 
 	if p.builder.Size()+r.Size() > min(int(p.destination.Config.MaxBatchBytes), record.TargetBatchSize) {
@@ -186,11 +177,28 @@ func (p *packer) add(ctx context.Context, r record.Record, next ext.Position) er
 
 	p.mark = mirrorstate.Mark{
 		Position:    next,
-		Fingerprint: fingerprint(&r),
+		Fingerprint: mirrorstate.Fingerprint(&r),
 		Lost:        p.mark.Lost + p.skipped,
 	}
 	p.at = next
 	p.skipped = 0
+	return nil
+}
+
+// leaveOutReturning handles a record that came from the destination, after which the source continues at next.
+func (p *packer) leaveOutReturning(next ext.Position) error {
+	s := p.s
+
+	// The clones of a disk image have the same topic, so a device could not tell its own records from those of another.
+	if s.direction == pull {
+		return fmt.Errorf("the record at offset %d: %w", next.Offset-1, errCircle)
+	}
+
+	s.warnedOfCircle.Do(func() {
+		s.failures.log.Warn("a mirror leaves out the records that came from its destination", zap.Uint32("partition", s.identity.Source.Index),
+			zap.Int64("first", int64(next.Offset-1)))
+	})
+	p.at = next
 	return nil
 }
 

@@ -4,29 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
-	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/netaddr"
-	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
-	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/deliver/fetch"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/mirrorstate"
-	"github.com/stelelog/stele/topic/record"
 )
-
-// A stream continues at the mark that its destination has. That is right only if the source still has the records that
-// the mark describes. A source whose disk is an older copy gives their offsets to other records.
-
-// trustFor is how long a client takes its cluster to be unchanged. No cluster restarts on other disks in less time.
-const trustFor = time.Second
-
-var errDiverged = raftlog.Refused(errors.New("the destination has records that the source lacks"))
 
 // sync asks the destination for its mark, and continues there.
 func (s *stream) sync(ctx context.Context) error {
@@ -48,9 +33,20 @@ func (s *stream) sync(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-
 	s.moveTo(at)
 	s.skipped = 0
+
+	// Without a check now, retention could remove the evidence before there is a record to send.
+	if s.trusted.IsZero() {
+		if err := s.verify(ctx); err != nil {
+			return err
+		}
+	}
+	if err := s.checkKeys(ctx); err != nil {
+		return err
+	}
+
+	s.delivered.Store(int64(min(at.Offset, stored.Mark.Offset)))
 	s.synced = true
 	return nil
 }
@@ -64,6 +60,9 @@ func (s *stream) lookUp(ctx context.Context) (mirrorstate.Stream, error) {
 	}
 
 	reply, err := s.partition(0).Find(ctx, s.stored.ID())
+	if err == nil && !s.placed {
+		s.divergedAt = reply.Report.DivergedAt // as an earlier process has found
+	}
 	if err == nil && !reply.Open {
 		reply, err = s.open(ctx)
 	}
@@ -92,28 +91,20 @@ func (s *stream) open(ctx context.Context) (mirrorstate.Reply, error) {
 		return mirrorstate.Reply{}, err
 	}
 
-	fresh := mirrorstate.Stream{Name: s.stored.Name, Source: s.stored.Source}
-	if fresh.Mark.Position, err = s.beginning(ctx, &source); err != nil {
-		return mirrorstate.Reply{}, fmt.Errorf("find Config.Start in the source: %w", err)
+	fresh, inherits, err := s.begin(ctx, source.Config.Compact)
+	if err != nil {
+		return mirrorstate.Reply{}, err
 	}
 
-	// With equal counts, a key stays in the partition in which a producer would put it.
-	among := uint32(len(destination.Partitions))
-	if len(source.Partitions) == len(destination.Partitions) {
+	var among uint32
+	switch {
+	case inherits:
+	case len(source.Partitions) == len(destination.Partitions): // a key stays where a producer would put it
 		fresh.Home = fresh.Source.Index
-		among = 0
+	default:
+		among = uint32(len(destination.Partitions))
 	}
 	return s.partition(0).Open(ctx, fresh, among)
-}
-
-// beginning returns the position of a new stream.
-func (s *stream) beginning(ctx context.Context, source *metastore.Topic) (ext.Position, error) {
-	if s.start != stele.FromStart() {
-		return fetch.Locate(ctx, s.from, source, s.stored.Source.Index, s.start)
-	}
-
-	// It begins at 0, so that the records which are already gone count as lost. It has no keys yet, so it needs no tombstones.
-	return fetch.Resume(ctx, s.from, s.stored.Source, ext.Position{Guard: ext.NoKeys})
 }
 
 // resume returns where the source continues after a mark.
@@ -135,44 +126,4 @@ func (s *stream) resume(ctx context.Context, mark ext.Position) (ext.Position, e
 		return at, fmt.Errorf("%w: it is at offset %d, and the source ends at %d", errDiverged, mark.Offset, s.end)
 	}
 	return at, nil
-}
-
-// verify checks that the source's record before the stored mark is the one that was copied, if the source still has it.
-func (s *stream) verify(ctx context.Context, node storage.NodeID) error {
-	// A member ends with its disk, but a client outlives those of its cluster.
-	trusted := !s.trusted.IsZero() && (!s.from.isClient || time.Since(s.trusted) < trustFor)
-	mark := s.stored.Mark
-	if trusted || mark.Fingerprint == 0 || mark.Epoch != s.at.Epoch {
-		return nil
-	}
-
-	last := mark.Offset - 1
-	got, err := s.log.Read(ctx, node, ext.Position{Mark: ext.Mark{Epoch: mark.Epoch, Offset: last}}, 1)
-	if gone, ok := errors.AsType[*record.OutOfRangeError](err); ok && gone.Start > last {
-		return nil
-	}
-	if err != nil {
-		return fmt.Errorf("read the source: %w", err)
-	}
-
-	for r, err := range s.records(got.Batches, last, last+1) {
-		if err != nil {
-			return err
-		}
-		if fingerprint(r.Record) != mark.Fingerprint && !isPlaceholder(r.Record) {
-			return fmt.Errorf("%w: the source has another record at offset %d than the one that was copied", errDiverged, last)
-		}
-	}
-	return nil
-}
-
-// fingerprint tells a record from another that was given the same offset. It is never 0, and is stored, so it must not change.
-func fingerprint(r *record.Record) uint64 {
-	sum := codec.UpdateChecksum(codec.Checksum(r.Key), r.Value)
-	return uint64(sum)<<32 | uint64(uint32(r.Timestamp.UnixMilli())<<1) | 1
-}
-
-// isPlaceholder reports whether a repair has put r in the place of a damaged record.
-func isPlaceholder(r *record.Record) bool {
-	return slices.ContainsFunc(r.Headers, func(h record.Header) bool { return h.Key == batch.HeaderLost })
 }

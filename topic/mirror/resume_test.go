@@ -134,27 +134,6 @@ func TestOnlyABackupWithMirrorsHasTheNewVersion(t *testing.T) {
 	})
 }
 
-func TestARestoredSourceStartsWhereTheUserSays(t *testing.T) {
-	run(t, func(w *world) {
-		centre := w.centre(1, one)
-		device := w.device(one)
-		device.put("a b")
-		var file bytes.Buffer
-		device.OK(backup.Write(device.Ctx, device.Current(), &file, backup.Config{}))
-		device.put("c")
-		device.pushTo(centre)
-		centre.expect("a b c")
-
-		restored := w.boot(simfs.New(2))
-		restored.OK(backup.Restore(restored.Ctx, restored.Current(), backup.RestoreConfig{}, &file))
-		start := stele.FromTime(time.Now())
-		time.Sleep(time.Second)
-		restored.put("d")
-		restored.start(centre.dial().Push, Config{Name: "shop", Start: start})
-		centre.expect("a b c d")
-	})
-}
-
 // rollBack returns a cluster of one node, and a function that saves its disk. The result of that restarts the node on the copy.
 func (w *world) rollBack() (_ *site, save func() (restore func())) {
 	disk := simfs.New(1)
@@ -188,6 +167,8 @@ func TestADestinationOnAnOlderDiskGetsWhatItLacks(t *testing.T) {
 				if more != "" {
 					device.put(more)
 					require.Less(w, centre.drain(3), 10*time.Second, "a rejected request shows the loss at once")
+				} else {
+					require.Less(w, centre.drain(2), idleCheck)
 				}
 				centre.expect(device.Text(readings))
 			})
@@ -228,8 +209,51 @@ func TestASourceOnAnOlderDiskStops(t *testing.T) {
 
 				restore()
 				centre.put(more)
+				if more == "e" {
+					time.Sleep(idleCheck) // no record arrives that would show it sooner
+				}
 				device.expectRefusal("the source lacks")
 				require.Equal(w, "a b c d", device.Text(readings))
+			})
+		})
+	}
+}
+
+func TestAStoppedMirrorStaysStoppedWhenTheEvidenceIsRemoved(t *testing.T) {
+	for name, more := range map[string]string{"it was shorter": "x", "it was as long": "x x", "it was longer": "x x x"} {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(w *world) {
+				centre := w.centre(1, one)
+				device := w.device(one)
+				device.put("a")
+				old := device.disk.Image(simfs.Kill)
+				device.put("b c")
+				device.pushTo(centre)
+				centre.expect("a b c")
+				device.Current().Abort()
+				right := device.disk.Image(simfs.Kill)
+
+				device = w.boot(old)
+				device.put(more)
+				device.pushTo(centre)
+				device.expectRefusal("the source lacks")
+
+				device.put("x x x")
+				device.deleteBefore(4)
+				time.Sleep(time.Minute)
+				device.expectRefusal("the source lacks")
+
+				device.Current().Abort()
+				device = w.boot(old.Image(simfs.Kill))
+				device.pushTo(centre)
+				device.expectRefusal("the source lacks")
+				require.Equal(w, "a b c", centre.Text(readings))
+
+				device.Current().Abort()
+				device = w.boot(right)
+				device.put("d")
+				device.pushTo(centre)
+				centre.expect("a b c d")
 			})
 		})
 	}

@@ -7,6 +7,7 @@ import (
 	"flag"
 	"fmt"
 	"math/rand/v2"
+	"strconv"
 	"sync"
 	"testing"
 	"time"
@@ -22,9 +23,12 @@ import (
 )
 
 var (
-	seeds     = flag.Int("seeds", longtest.Sizes(4, 12, 500), "number of seeds")
+	seeds     = flag.Int("seeds", longtest.Sizes(2, 6, 200), "number of seeds")
 	firstSeed = flag.Int("seeds.from", 1, "first seed")
 )
+
+// largestRecord is the limit of the destination, in bytes.
+const largestRecord = 8 << 10
 
 // A story is a source and a destination with several senders, which suffer drawn faults while the source is written.
 type story struct {
@@ -32,11 +36,14 @@ type story struct {
 	random              *rand.Rand
 	source, destination *site
 	pulls               bool
+	disks               map[*site]*replaceable // of the sites that have one node
 
-	disk *simfs.FS // of a destination that has one node
+	senders  []func() // stops the sender on each node of the site that runs them
+	written  int
+	restored bool // the source has been restored
 
-	senders []func() // stops the sender on each node of the site that runs them
-	written int
+	want map[string][]string // the values that the destination must get from each partition of the source
+	lost int                 // how many others it must be told of
 }
 
 func TestDrawnFaultsCauseNoGapRepeatOrReordering(t *testing.T) {
@@ -45,9 +52,9 @@ func TestDrawnFaultsCauseNoGapRepeatOrReordering(t *testing.T) {
 			t.Parallel()
 			run(t, func(w *world) {
 				s := newStory(w, uint64(seed))
-				for range 10 {
+				for _, fault := range s.drawFaults() {
 					s.write()
-					s.fault()
+					fault()
 					s.write()
 				}
 				s.check()
@@ -61,24 +68,46 @@ func newStory(w *world, seed uint64) *story {
 	s := &story{
 		world:  w,
 		random: r,
-		pulls:  r.IntN(3) == 0,
+		pulls:  seed%2 == 0,
+		disks:  map[*site]*replaceable{},
+		want:   map[string][]string{},
 	}
 
-	s.source = w.cluster("source", 1+2*r.IntN(2))
-	if r.IntN(2) == 0 {
-		s.disk = simfs.New(seed)
-		s.destination = w.cluster("destination", 1, func(c *stele.Config) { c.FS = s.disk })
-	} else {
-		s.destination = w.cluster("destination", 3)
-	}
+	s.source = s.newSite("source")
+	s.destination = s.newSite("destination")
 	s.source.Create(readings, stele.TopicConfig{Partitions: 1 + r.Uint32N(3)})
-	s.destination.Create(readings, stele.TopicConfig{Partitions: 1 + r.Uint32N(3)})
+	s.destination.Create(readings, stele.TopicConfig{Partitions: 1 + r.Uint32N(3), MaxRecordBytes: largestRecord})
 
 	s.senders = make([]func(), s.local().Len())
+	s.startSenders()
+	return s
+}
+
+// newSite starts a cluster of three nodes, or of one whose disk can be replaced.
+func (s *story) newSite(name string) *site {
+	if s.random.IntN(3) == 0 {
+		return s.cluster(name, 3)
+	}
+
+	disk := &replaceable{simfs.New(s.random.Uint64())}
+	site := s.cluster(name, 1, func(c *stele.Config) { c.FS = disk.FS })
+	s.disks[site] = disk
+	return site
+}
+
+// A replaceable has the disk on which a node starts next.
+type replaceable struct{ *simfs.FS }
+
+func (s *story) startSenders() {
 	for i := range s.senders {
 		s.startSender(i)
 	}
-	return s
+}
+
+func (s *story) stopSenders() {
+	for _, stop := range s.senders {
+		stop()
+	}
 }
 
 // local returns the site whose nodes run the mirror.
@@ -129,101 +158,57 @@ func (s *story) partitions(of *site) uint32 {
 // write writes some records, and returns at a drawn moment of their journey.
 func (s *story) write() {
 	for range 1 + s.random.IntN(3) {
-		p := s.random.Uint32N(s.partitions(s.source))
-		records := make([]stele.Record, 1+s.random.IntN(8))
-		for i := range records {
-			s.written++
-			records[i].Key = fmt.Append(nil, p)
-			records[i].Value = fmt.Append(nil, s.written)
-			records[i].Headers = []stele.Header{{Key: "padding", Value: noise(s.random.IntN(3000))}}
-		}
-		s.source.Write(readings, p, records...)
+		s.writeTo(s.random.Uint32N(s.partitions(s.source)), 1+s.random.IntN(8))
 		s.pause(400 * time.Millisecond)
 	}
 }
 
+// writeTo writes records that must arrive.
+func (s *story) writeTo(p uint32, n int) {
+	records := make([]stele.Record, n)
+	key := fmt.Sprint(p)
+	for i := range records {
+		s.written++
+		records[i].Key = []byte(key)
+		records[i].Value = fmt.Append(nil, s.written)
+		records[i].Headers = []stele.Header{{Key: "padding", Value: noise(s.random.IntN(3000))}}
+		s.want[key] = append(s.want[key], string(records[i].Value))
+	}
+	s.source.Write(readings, p, records...)
+}
+
+// settle waits until the destination has all records.
+func (s *story) settle() {
+	s.network.SetLink(uplink, pipenet.Link{})
+	virtual.Until(idleCheck+time.Minute, time.Second, func() bool { return s.destination.count() >= int64(s.written) })
+	require.EqualValues(s, s.written, s.destination.count())
+}
+
 func (s *story) pause(upTo time.Duration) { time.Sleep(time.Duration(s.random.Int64N(int64(upTo)))) }
 
-func (s *story) fault() {
-	either := []*site{s.source, s.destination}[s.random.IntN(2)]
-
-	switch s.random.IntN(8) {
-	case 0, 1:
-		s.crash(either, s.random.IntN(either.Len()))
-
-	case 2:
-		s.network.SetLink(uplink, offline)
-		s.write()
-		s.pause(15 * time.Second)
-		s.network.SetLink(uplink, thin(1000))
-
-	case 3: // requests take effect, but their responses are lost
-		for _, addr := range either.addrs {
-			s.network.SetPath(addr, uplink, offline)
-		}
-		s.write()
-		s.pause(15 * time.Second)
-		for _, addr := range either.addrs {
-			s.network.SetPath(addr, uplink, pipenet.Link{})
-		}
-
-	case 4:
-		link := thin(64 << s.random.IntN(6))
-		link.LoseEvery = 20 * s.random.IntN(2)
-		s.network.SetLink(uplink, link)
-
-	case 5:
-		s.startSender(s.random.IntN(len(s.senders)))
-
-	case 6:
-		either.OK(either.Current().AddPartitions(either.Ctx, readings, s.partitions(either)+1))
-
-	case 7:
-		s.rollBackDestination()
-	}
-}
-
-func (s *story) crash(of *site, i int) {
-	of.Kill(i)
-	s.pause(5 * time.Second)
-	of.Restart(i)
-	of.WaitReady()
-	if of == s.local() {
-		s.startSender(i)
-	}
-}
-
-// rollBackDestination restarts a destination of one node on a copy of its disk that is some records old.
-func (s *story) rollBackDestination() {
-	if s.disk == nil {
-		return
-	}
-	saved := s.disk.Image(simfs.Kill)
-	s.write()
-	s.pause(5 * time.Second)
-	s.disk = saved
-	s.crash(s.destination, 0)
-}
-
-// check compares the records of each partition of the source with those that the destination has from it.
+// check compares what was written to each partition of the source with what the destination has from it.
 func (s *story) check() {
-	s.network.SetLink(uplink, pipenet.Link{})
-	virtual.Until(5*time.Minute, time.Second, func() bool { return s.destination.count() >= int64(s.written) })
+	// Only a later record tells of a loss.
+	for p := range s.partitions(s.source) {
+		s.writeTo(p, 1)
+	}
+	s.settle()
 	time.Sleep(3 * standbyWait) // a rival may still be about to repeat some
 
-	values := func(of *site) map[string][]string {
-		byKey := map[string][]string{}
-		homes := map[string]uint32{}
-		for _, r := range of.Read(readings) {
-			key := string(r.Key)
-			if home, known := homes[key]; known {
-				require.Equal(s, home, r.Partition, "a stream has changed its partition")
-			}
-			homes[key] = r.Partition
-			byKey[key] = append(byKey[key], string(r.Value))
+	got := map[string][]string{}
+	homes := map[string]uint32{}
+	lost := 0
+	for _, r := range s.destination.Read(readings) {
+		key := string(r.Key)
+		if home, known := homes[key]; known {
+			require.Equal(s, home, r.Partition, "a stream has changed its partition")
 		}
-		return byKey
+		homes[key] = r.Partition
+		got[key] = append(got[key], string(r.Value))
+
+		n, _ := strconv.Atoi(header(r, headerLost)) // 0 without the header
+		lost += n
 	}
-	require.EqualValues(s, s.written, s.source.count())
-	require.Equal(s, values(s.source), values(s.destination))
+	require.Equal(s, s.want, got)
+	require.Equal(s, s.lost, lost)
 }

@@ -29,18 +29,21 @@ const (
 	// standbyWait is how long a stream waits for another sender to make progress. It exceeds the time of a request.
 	standbyWait = 5 * time.Second
 
-	lagUnknown = -1
+	lagUnknown = mirrorstate.LagUnknown
 )
 
-// A stream copies one partition. Only its goroutine uses it, apart from lag.
+// A stream copies one partition. Only its goroutine changes it, and others read only its constant and atomic fields.
 type stream struct {
 	*job
 	from, to *side
+	identity mirrorstate.Stream // only a name and a source
 	log      tap.Log
-	start    stele.Start
 	failures *failures
 	pace     pace
-	lag      atomic.Int64
+
+	lag       atomic.Int64
+	delivered atomic.Int64                       // the offset below which the destination needs no record
+	report    atomic.Pointer[mirrorstate.Report] // nil until there is something to say
 
 	// stored is the stream as the destination last described it. Until placed is set, it has only a name and a source.
 	stored mirrorstate.Stream
@@ -58,6 +61,16 @@ type stream struct {
 	skipped uint64
 	// trusted is when the source was last known to have the records that the stored mark describes, or zero.
 	trusted time.Time
+	// divergedAt is the stored mark if the source was seen to lack those records, and otherwise zero.
+	divergedAt ext.Mark
+	// keysChecked says that checkKeys has found no predecessor in the way.
+	keysChecked bool
+
+	// notTaken says that the last request to append has failed without effect, as it does on a full disk.
+	notTaken bool
+	// refused is nil, or the record at which a read from refusedAt has stopped.
+	refused   *recordError
+	refusedAt ext.Position
 
 	end      storage.Offset // of the source
 	measured time.Time      // when end was learned
@@ -72,20 +85,17 @@ func (j *job) newStream(from, to *side, source *metastore.Topic, p uint32) *stre
 		failures: j.newFailures(),
 		pace:     newPace(len(source.Partitions)),
 	}
-	s.stored.Name = j.cfg.Name
-	s.stored.Source = ext.Partition{Incarnation: source.Incarnation, Index: p}
+	s.identity.Name = j.cfg.Name
+	s.identity.Source = ext.Partition{Incarnation: source.Incarnation, Index: p}
+	s.stored = s.identity
 	s.lag.Store(lagUnknown)
-
-	// All records of a partition that is added are new.
-	if int(p) < len(from.topic.Partitions) {
-		s.start = j.cfg.Start
-	}
 	return s
 }
 
 // run copies until ctx ends or a topic is deleted.
 func (s *stream) run(ctx context.Context) error {
 	defer s.failures.end()
+	defer s.dropRefused()
 
 	for ctx.Err() == nil {
 		err := s.step(ctx)
@@ -96,7 +106,11 @@ func (s *stream) run(ctx context.Context) error {
 		if err != nil {
 			s.synced = false
 			s.pace.restart()
-			s.failures.pauseAfter(ctx, fmt.Errorf("partition %d: %w", s.stored.Source.Index, err))
+
+			err = fmt.Errorf("partition %d: %w", s.identity.Source.Index, err)
+			s.noteDivergence(err)
+			s.noteStop(err)
+			s.failures.pauseAfter(ctx, err)
 		}
 	}
 	return ctx.Err()
@@ -117,7 +131,7 @@ func (s *stream) step(ctx context.Context) error {
 
 	// Having nothing to copy is as good as progress, unless it is the wait for records that fails.
 	if s.at.Offset >= s.end && !s.cannotWait {
-		s.failures.end()
+		s.noteProgress()
 	}
 
 	node, err := s.await(ctx)
@@ -183,7 +197,7 @@ func (s *stream) standBy(ctx context.Context) error {
 
 	s.standby = s.stored.Mark != before
 	if s.standby {
-		s.failures.end()
+		s.noteProgress()
 	}
 	return nil
 }
@@ -197,7 +211,10 @@ func (s *stream) send(ctx context.Context, node storage.NodeID) error {
 		return ctx.Err()
 	}
 
-	if err := s.verify(ctx, node); err != nil {
+	if err := s.stillBlocked(ctx); err != nil {
+		return err
+	}
+	if err := s.verify(ctx); err != nil {
 		return err
 	}
 
@@ -210,6 +227,7 @@ func (s *stream) send(ctx context.Context, node storage.NodeID) error {
 	if p.count > 0 {
 		reply, err := s.partition(s.stored.Home).Append(ctx, p.request)
 		if err != nil {
+			s.notTaken = stele.OutcomeOf(err) == stele.OutcomeRetry
 			return fmt.Errorf("append to the destination: %w", err)
 		}
 
@@ -220,7 +238,8 @@ func (s *stream) send(ctx context.Context, node storage.NodeID) error {
 		}
 
 		s.store(p.mark)
-		s.failures.end()
+		s.delivered.Store(int64(p.mark.Offset))
+		s.noteProgress()
 	}
 
 	s.skipped = p.skipped
@@ -237,13 +256,17 @@ func (s *stream) store(mark mirrorstate.Mark) {
 		s.failures.log.Warn("a mirror's source removed records before they were copied",
 			zap.Uint32("partition", s.stored.Source.Index), zap.Uint64("records", mark.Lost-before))
 	}
+
+	if mark.Mark != s.divergedAt {
+		s.divergedAt = ext.Mark{}
+	}
 	s.stored.Mark = mark
 }
 
 // partition returns a partition of the destination.
-func (s *stream) partition(index uint32) mirrorstate.Remote {
-	return mirrorstate.Remote{
-		Host: s.to,
-		To:   ext.Partition{Incarnation: s.to.topic.Incarnation, Index: index},
-	}
+func (s *stream) partition(index uint32) mirrorstate.Remote { return s.to.partition(index, s.identity) }
+
+// sourcePartition returns the partition that the stream copies.
+func (s *stream) sourcePartition() mirrorstate.Remote {
+	return s.from.partition(s.identity.Source.Index, mirrorstate.Stream{})
 }

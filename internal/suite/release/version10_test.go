@@ -4,6 +4,7 @@ package release
 
 import (
 	"context"
+	"slices"
 	"testing"
 	"time"
 
@@ -31,5 +32,11 @@ func checkVersion10(ctx context.Context, t *testing.T, node *stele.Node, dir str
 	for i := range want {
 		want[i].Headers = append(want[i].Headers, stele.Header{Key: "stele-mirror-source", Value: []byte("device")})
 	}
-	require.Equal(t, want, readAll(ctx, t, node, MirroredTopic)[0])
+
+	// Only the records that this build has copied have the header that prevents circles.
+	got := readAll(ctx, t, node, MirroredTopic)[0]
+	for i := range got {
+		got[i].Headers = slices.DeleteFunc(got[i].Headers, func(h stele.Header) bool { return h.Key == "stele-mirror-via" })
+	}
+	require.Equal(t, want, got)
 }

@@ -1,0 +1,176 @@
+//go:build integration
+
+package mirror
+
+import (
+	"bytes"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/topic/backup"
+)
+
+func (s *site) backUp() []byte {
+	var file bytes.Buffer
+	s.OK(backup.Write(s.Ctx, s.Current(), &file, backup.Config{}))
+	return file.Bytes()
+}
+
+func (s *site) restore(file []byte) {
+	s.OK(backup.Restore(s.Ctx, s.Current(), backup.RestoreConfig{}, bytes.NewReader(file)))
+}
+
+// replaceWith deletes the topic, and restores it from a backup.
+func (s *site) replaceWith(file []byte) {
+	require.NoError(s, s.Current().DeleteTopic(s.Ctx, readings))
+	s.restore(file)
+}
+
+// restoredDevice starts a new device from a backup.
+func (w *world) restoredDevice(file []byte) *site {
+	device := w.boot(simfs.New(2))
+	device.restore(file)
+	return device
+}
+
+func TestARestoredSourceContinuesAtItsMarkOrAtTheEndOfTheBackup(t *testing.T) {
+	cases := map[string]struct{ delivered, unsent, want string }{
+		"the mark is lower":   {unsent: "c", want: "a b c d e f"},
+		"they are equal":      {want: "a b d e f"},
+		"the backup is lower": {delivered: "x y", want: "a b x y d e f"},
+	}
+	for name, c := range cases {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(w *world) {
+				centre := w.centre(1, stele.TopicConfig{Partitions: 3})
+				device := w.device(one)
+				device.put("a b")
+				stop := device.pushTo(centre)
+				centre.expect("a b")
+
+				if c.unsent != "" {
+					_ = stop()
+					device.put(c.unsent)
+				}
+				file := device.backUp()
+				if c.delivered != "" {
+					device.put(c.delivered)
+					centre.expect("a b " + c.delivered)
+				}
+				device.Current().Abort()
+
+				// The new records reuse the offsets of those that the backup lacks.
+				device = w.restoredDevice(file)
+				device.put("d e f")
+				device.pushTo(centre)
+				centre.expect(c.want)
+				require.Equal(w, centre.homes()["a"], centre.homes()["f"])
+				require.Zero(w, device.metric("stele_mirror_lost_records_total"))
+			})
+		})
+	}
+}
+
+func TestASecondRestoreSkipsNothingOfItsBackup(t *testing.T) {
+	run(t, func(w *world) {
+		centre := w.centre(1, one)
+		device := w.device(one)
+		device.put("a")
+		early := device.backUp()
+		stop := device.pushTo(centre)
+		centre.expect("a")
+		_ = stop()
+		device.put("b c")
+		late := device.backUp()
+
+		device.replaceWith(early)
+		device.put("d e f")
+		device.pushTo(centre)
+		centre.expect("a d e f")
+
+		device.replaceWith(late)
+		centre.expect("a d e f b c")
+	})
+}
+
+func TestTheBackupOfADivergedSourceIsCopiedWhole(t *testing.T) {
+	run(t, func(w *world) {
+		centre := w.centre(1, one)
+		device := w.device(one)
+		old := device.disk.Image(simfs.Kill)
+		device.put("a b")
+		device.pushTo(centre)
+		centre.expect("a b")
+		device.Current().Abort()
+
+		device = w.boot(old)
+		device.put("c")
+		device.pushTo(centre)
+		device.expectRefusal("the source lacks")
+
+		device.replaceWith(device.backUp())
+		centre.expect("a b c")
+	})
+}
+
+func TestACompactedSourceThatHasLostRecordsStopsItsCopy(t *testing.T) {
+	for _, how := range []string{"restored", "created again"} {
+		t.Run(how, func(t *testing.T) {
+			run(t, func(w *world) {
+				centre := w.centre(1, compacted)
+				device := w.device(compacted)
+				device.start(centre.dial().Pull, Config{})
+				centre.Write(readings, 0, feature.Keyed("a")...)
+				file := centre.backUp()
+				centre.Write(readings, 0, feature.Keyed("lost")...)
+				device.expect("a lost")
+
+				if how == "restored" {
+					centre.replaceWith(file)
+				} else {
+					require.NoError(w, centre.Current().DeleteTopic(centre.Ctx, readings))
+					centre.Create(readings, compacted)
+					centre.Write(readings, 0, feature.Keyed("a")...)
+				}
+				centre.Write(readings, 0, feature.Keyed("b")...)
+				device.expectRefusal("has lost records", "Delete the destination's topic")
+
+				require.NoError(w, device.Current().DeleteTopic(device.Ctx, readings))
+				device.Create(readings, compacted)
+				device.expect("a b")
+				require.Nil(w, device.problem("mirror_refused"))
+			})
+		})
+	}
+}
+
+func TestACompactedSourceThatHasLostNothingGoesOn(t *testing.T) {
+	run(t, func(w *world) {
+		centre := w.centre(1, compacted)
+		device := w.device(compacted)
+		remote := centre.dial()
+		device.start(remote.Pull, Config{})
+		centre.Write(readings, 0, feature.Keyed("a")...)
+		device.expect("a")
+
+		for i, key := range []string{"b", "c"} {
+			centre.replaceWith(centre.backUp())
+			centre.Write(readings, 0, feature.Keyed(key)...)
+			device.expect([]string{"a b", "a b c"}[i])
+		}
+
+		// Another topic of the same cluster is no predecessor.
+		centre.Create("more", compacted)
+		centre.Write("more", 0, feature.Keyed("d")...)
+		device.start(remote.Pull, Config{Topic: "more", To: readings})
+		device.expect("a b c d")
+
+		time.Sleep(time.Minute)
+		require.Nil(w, device.problem("mirror_refused"))
+	})
+}
