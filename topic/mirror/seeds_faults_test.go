@@ -19,7 +19,11 @@ func (s *story) drawFaults() []func() {
 	faults := []func(){
 		s.crashAny, s.crashAny, s.cutLink, s.loseResponses, s.narrowLink, s.restartSender,
 		s.addPartition, s.addPartitionUnseen, s.expire, s.refuseRecord, s.formCircle,
-		s.rollBackDestination, s.rollBackIdleDestination, s.restoreDestination, s.rollBackSource, s.restoreSource,
+		func() { s.rollBackIdleDestination(0) },
+		func() { s.rollBackIdleDestination(1) },
+		s.rollBackDestination, s.restoreDestination, s.restoreSource,
+		func() { s.rollBackSource(1) }, // it ends before the mark
+		func() { s.rollBackSource(5) }, // it has reused the offsets
 	}
 	s.random.Shuffle(len(faults), func(i, j int) { faults[i], faults[j] = faults[j], faults[i] })
 	return faults
@@ -155,8 +159,8 @@ func (s *story) rollBackDestination() {
 	}
 }
 
-// rollBackIdleDestination is like rollBackDestination, but no call of the senders fails.
-func (s *story) rollBackIdleDestination() {
+// rollBackIdleDestination is like rollBackDestination, but no call of the senders fails. So many records follow.
+func (s *story) rollBackIdleDestination(more int) {
 	disk := s.disks[s.destination]
 	if disk == nil {
 		return
@@ -169,8 +173,9 @@ func (s *story) rollBackIdleDestination() {
 
 	s.bootOn(s.destination, saved)
 	time.Sleep(10 * time.Second)
-	if s.random.IntN(2) == 0 {
-		s.writeTo(0, 1)
+	if more > 0 {
+		s.writeTo(0, more)
+		require.Less(s, s.destination.drain(s.written), time.Minute, "a rejected request shows the loss at once")
 	}
 	s.settle()
 }
@@ -182,8 +187,8 @@ func (s *story) restoreDestination() {
 	s.destination.replaceWith(file)
 }
 
-// rollBackSource runs a source of one node on an older disk for a while.
-func (s *story) rollBackSource() {
+// rollBackSource runs a source of one node on an older disk for a while, which gets so many records.
+func (s *story) rollBackSource(junk int) {
 	disk := s.disks[s.source]
 	if disk == nil {
 		return
@@ -195,8 +200,8 @@ func (s *story) rollBackSource() {
 	right := disk.Image(simfs.Kill)
 
 	s.bootOn(s.source, older)
-	s.writeJunk([]int{1, 5}[s.random.IntN(2)]) // it ends before the mark, or has reused the offsets
-	if s.pulls {
+	s.writeJunk(junk)
+	if s.pulls && junk <= 3 {
 		time.Sleep(idleCheck) // a running sender that gets no record notices only then
 	}
 	s.expectStop("the source lacks")
