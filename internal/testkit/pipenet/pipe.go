@@ -44,6 +44,7 @@ type bufferedConn struct {
 }
 
 // Deadlines are ignored.
+func (*bufferedConn) SetDeadline(time.Time) error      { return nil }
 func (*bufferedConn) SetReadDeadline(time.Time) error  { return nil }
 func (*bufferedConn) SetWriteDeadline(time.Time) error { return nil }
 
