@@ -7,8 +7,9 @@ import (
 
 // TCP delivers nothing that follows a lost packet until that packet has passed the link's queue again, and it may be
 // lost there again. On a thin link with a deep queue, a frame therefore pauses for seconds although the link stays full.
-// To close the connection or repeat the call would put a second copy behind the first. So once a connection has seen
-// such a queue, it counts a pause of a few times that depth as progress. Other connections time out as usual.
+// To close the connection or repeat the call would put a second copy behind the first. So a connection whose latest
+// receipt met such a queue counts a pause of a few times that depth as progress, for as long as the queue stays deep.
+// Other connections time out as usual.
 
 const (
 	// A pause may last for pauseDepths times the depth of the queue, and at most for maxPause.
@@ -23,7 +24,7 @@ const (
 // A slowSpell is a series of receipts on one connection, in either direction. It does no I/O.
 type slowSpell struct {
 	began, last time.Time     // of its first and its latest receipt
-	depth       time.Duration // the longest that the link's queue has seemed
+	depth       time.Duration // of the link's queue, as it seemed at the latest slow receipt
 	rate        int           // of the latest receipt, in bytes per second
 	call        uint64        // that the frame of that receipt answers, or 0
 }
@@ -41,8 +42,11 @@ func (s *slowSpell) add(call uint64, rate int, waiting, now time.Time) {
 	if waiting.IsZero() {
 		waiting = s.began
 	}
+
+	// Only the latest depth counts, because a link that has stalled seems deep for a moment. A fast receipt shows nothing,
+	// since the bytes behind a lost packet arrive at once.
 	if rate < thinRate {
-		s.depth = max(s.depth, now.Sub(waiting))
+		s.depth = now.Sub(waiting)
 	}
 }
 
@@ -63,11 +67,7 @@ type pauses struct {
 
 // expectPause accounts for a receipt, and prepares for the next one to be late.
 func (c *conn) expectPause(call uint64, rate int) {
-	// Only a connection for calls has callers whose failover the patience could delay, so only it needs more proof.
-	var waiting time.Time
-	if c.link != nil && c.lane == laneCalls {
-		waiting = c.link.waitingSince()
-	}
+	waiting := c.waitingSince()
 
 	p := &c.pauses
 	p.mu.Lock()
@@ -95,10 +95,23 @@ func (c *conn) bridgePause() {
 	if ended || c.closed() || time.Since(spell.last) > spell.patience() {
 		return
 	}
+	p.timer.Reset(pauseReportEvery)
 
+	// The link stays full during a pause. If other peers answer promptly, it is this peer that has gone silent.
+	if waiting := c.waitingSince(); !waiting.IsZero() && time.Since(waiting) < sharedQueueAfter {
+		return
+	}
 	c.reads.Add(1) // the peer's pings wait for the lost packet too
 	c.reportProgress(spell.call, spell.rate)
-	p.timer.Reset(pauseReportEvery)
+}
+
+// waitingSince is link.waitingSince for a connection that makes calls, and zero for any other. Only the first kind has
+// callers whose failover the patience could delay, so only it needs that proof of a deep queue.
+func (c *conn) waitingSince() time.Time {
+	if c.link == nil || c.lane != laneCalls {
+		return time.Time{}
+	}
+	return c.link.waitingSince()
 }
 
 // waitingSince returns since when the link's calls have waited while no peer has answered a later call. A node probes

@@ -3,7 +3,9 @@
 package pressure
 
 import (
+	"context"
 	"fmt"
+	"sync"
 	"testing"
 	"time"
 
@@ -52,6 +54,12 @@ func TestALargeCallOutlastsThePausesAfterLosses(t *testing.T) {
 	}
 }
 
+// noticeWithin returns how long a producer may wait for a frozen leader. The queue must drain, another member must answer
+// a probe, which takes up to 1.5 s, and the attempt must time out.
+func noticeWithin(queue time.Duration) time.Duration {
+	return queue + 1500*time.Millisecond + 2*time.Second
+}
+
 func TestAFrozenLeaderBehindADeepQueueIsNoticed(t *testing.T) {
 	onCluster(t, member, func(c *cluster) {
 		leader := c.findLeader()
@@ -69,6 +77,44 @@ func TestAFrozenLeaderBehindADeepQueueIsNoticed(t *testing.T) {
 		noticed := (<-gaveUp).Sub(failed)
 		c.Logf("noticed after %v, written after %v", noticed, time.Since(failed))
 		require.Positive(c, noticed)
-		require.LessOrEqual(c, noticed, 13*time.Second)
+		require.LessOrEqual(c, noticed, noticeWithin(deep.Queue))
 	})
+}
+
+func TestStallsDoNotDelayAFailover(t *testing.T) {
+	for _, queue := range []time.Duration{0, 2 * time.Second} {
+		t.Run(fmt.Sprint("queue of ", queue), func(t *testing.T) {
+			onCluster(t, member, func(c *cluster) {
+				leader := c.findLeader()
+				gaveUp := c.connectTraced()
+				p := c.warmProducer()
+				link := thin(1000)
+				link.Queue = queue
+				c.network.SetLink(client, link)
+
+				ctx, stop := context.WithCancel(c.Ctx)
+				var writer sync.WaitGroup
+				defer writer.Wait()
+				defer stop()
+				writer.Go(func() {
+					for value := noise(900 << 10); ctx.Err() == nil; {
+						_, _ = p.Produce(ctx, orders, stele.Record{Value: value})
+					}
+				})
+
+				for range 3 {
+					time.Sleep(5 * time.Second)
+					c.network.Stall(client, 1800*time.Millisecond)
+				}
+				time.Sleep(10 * time.Second)
+				require.Empty(c, gaveUp)
+
+				failed := time.Now()
+				c.network.SetLink(leader, pipenet.Link{BlackHole: true})
+				noticed := (<-gaveUp).Sub(failed)
+				c.Logf("noticed after %v", noticed)
+				require.Less(c, noticed, noticeWithin(queue))
+			})
+		})
+	}
 }
