@@ -226,6 +226,9 @@ func (q *queue) advancedSinceLocked(t time.Time) bool {
 // noteUploadLocked notes that a batch has crossed a slow link only to fail with err. It ignores the second failure in a
 // row that names no leader, so that the calls of a partition that has none end soon.
 func (q *queue) noteUploadLocked(b *pendingBatch, err error) {
+	// After a refusal the producer asks a follower, whose redirect says nothing about the leader's load.
+	b.crowded = errors.Is(err, raftlog.ErrOverloaded) || (b.crowded && namesLeader(err))
+
 	hopeful := q.mu.last == nil || namesLeader(q.mu.last) || namesLeader(err)
 	if hopeful && b.flight.moved.After(q.mu.uploaded) {
 		q.mu.uploaded = b.flight.moved
@@ -239,10 +242,22 @@ func (q *queue) excuseUploadLocked() {
 	if len(q.mu.batches) == 0 || !q.mu.uploaded.After(q.mu.advanced) {
 		return
 	}
-	if oldest := q.mu.batches[0]; oldest.excused < netaddr.MaxWastedAttempts {
+	if oldest := q.mu.batches[0]; oldest.excused < excusableUploads(oldest.crowded) {
 		oldest.excused++
 		q.mu.advanced = q.mu.uploaded
 	}
+}
+
+// maxCrowdedUploads is about as many attempts as a producer on a fast link makes in the default CallTimeout.
+const maxCrowdedUploads = 30
+
+// excusableUploads returns how many failed uploads of a batch do not count as waiting. An overloaded leader takes other
+// batches meanwhile, so the batch's turn is likely to come, and a slow link must not get fewer chances than a fast one.
+func excusableUploads(crowded bool) int {
+	if crowded {
+		return maxCrowdedUploads
+	}
+	return netaddr.MaxWastedAttempts
 }
 
 func namesLeader(err error) bool {
