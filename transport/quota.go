@@ -9,6 +9,9 @@ import (
 
 // UserLimits bounds what all clients of one user hold on one node together. Members are not
 // limited. A zero field selects its default.
+//
+// The requests of all clients together, with or without a user, may hold twice Bytes, or four
+// times QueueBytes.Calls up to 1 GiB if that is more. Further requests above 4 KiB wait unread.
 type UserLimits struct {
 	// Connections limits open connections. A client has one to each member, and while it reads a
 	// second, which is not counted. A further client is refused with RefusedBusy, and tries again.
@@ -60,7 +63,7 @@ type account struct {
 	freed        notify.Signal
 }
 
-// A quota is one connection's part of an account. It is nil for a member, and then limits nothing.
+// A quota is one connection's part of an account. It is nil for a peer without a user, and then limits nothing.
 type quota struct {
 	t       *TCP
 	account *account

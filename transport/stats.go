@@ -17,7 +17,8 @@ type Stats struct {
 	Accepted, Refused uint64
 	// Corrupt counts received frames that failed their checksum.
 	Corrupt uint64
-	// Limited counts the connections, requests and responses that met a bound of UserLimits.
+	// Limited counts the connections, requests and responses that met a bound of UserLimits, and the
+	// requests that were rejected because those of all clients together had filled their memory.
 	Limited uint64
 }
 

@@ -27,6 +27,7 @@ type TCP struct {
 	keys     *keyring // nil unless cfg.TLS is set; set before self
 	secrets  secretStore
 	accounts accounts
+	requests requestPool
 	ctx      context.Context // canceled when Close is called
 	cancel   context.CancelFunc
 	self     atomic.Pointer[self] // nil before Start
@@ -74,6 +75,7 @@ func NewTCP(cfg TCPConfig) (*TCP, error) {
 		t.cfg.Secret = nil // fmt can print t.cfg, but not what an atomic pointer refers to
 	}
 	t.accounts.byUser = make(map[string]*account)
+	t.requests.init(t.cfg)
 
 	addr := cfg.Advertise
 	if addr == "" && cfg.Listener != nil {

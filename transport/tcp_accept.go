@@ -151,7 +151,8 @@ func (t *TCP) serveCalls(c *conn, h guarded) {
 		return unexpected(kind, c.lane)
 	}))
 
-	c.out.close() // unblock handlers that are waiting for space
+	c.intake.takeReservation().release() // of a request that was cut off or malformed
+	c.out.close()                        // unblock handlers that are waiting for space
 	running.wg.Wait()
 }
 
@@ -219,12 +220,14 @@ func (c *conn) rejectCall(id uint64) error {
 
 // execute starts or rejects a call. size is what the request holds of the connection's quota.
 func (t *TCP) execute(c *conn, h guarded, running *runningCalls, req request, size int) error {
+	space := c.intake.takeReservation()
 	ctx, ok := running.begin(c.ctx, req, t.cfg.MaxCalls)
 	if ok && !c.quota.beginCall() {
 		running.end(req.id)
 		ok = false
 	}
 	if !ok {
+		space.release()
 		c.quota.release(size)
 		return c.rejectCall(req.id)
 	}
@@ -233,6 +236,8 @@ func (t *TCP) execute(c *conn, h guarded, running *runningCalls, req request, si
 	running.wg.Go(func() {
 		t.stats.callsServed.Add(1)
 		resp, err := h.call(ctx, peer, req.method, req.body)
+		req.body = nil // the response may wait long for a slow reader
+		space.release()
 		c.quota.release(size)
 		if err == nil {
 			err = checkResponse(resp, t.cfg.MaxFrame)

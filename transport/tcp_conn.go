@@ -51,7 +51,8 @@ type conn struct {
 	// for the dialed address, if known.
 	auth         *authenticator
 	proof        *proof // a pointer, so that fmt does not print its secret with a TCP
-	quota        *quota // nil unless the peer is a client
+	quota        *quota // nil unless the peer has a user
+	intake       intake // owned by the reader
 	expected     string
 	sentIdentity *self // the identity last sent; owned by the writer
 	header       [frameHeaderSize]byte

@@ -202,7 +202,10 @@ func (c *conn) admitInbound() error {
 	if err := c.readIdentity(labelHello, body); err != nil {
 		return err
 	}
-	if peer := c.peer.Load(); peer.User != "" {
+
+	peer := c.peer.Load()
+	c.intake.fromClient = isClient(peer, c.lane)
+	if peer.User != "" {
 		if c.quota = c.t.openQuota(peer.User, peer.Process); c.quota == nil {
 			return &HandshakeError{Reason: RefusedBusy, Err: fmt.Errorf("user %q", peer.User)}
 		}
