@@ -11,6 +11,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/node/eventloop"
+	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/internal/zones"
@@ -54,14 +55,14 @@ type ProblemSubject struct {
 // oldest. An entry ends when its cause does. Problems never affect a node's readiness.
 //
 // It asks every member, and waits at most 1.5 seconds for them. It needs no quorum: a member that does not
-// respond is a problem, not an error. It wakes no partition. It fails only if ctx ends first or the node is
-// closed, with the outcome Retry.
+// respond is a problem, not an error. It wakes no partition. It fails if ctx ends first or the node is
+// closed, with the outcome Retry, and with a *DeniedError on a client whose user may not see all topics.
 func (n *Node) Problems(ctx context.Context) ([]Problem, error) {
 	if err := checkContext(ctx, "Node.Problems"); err != nil {
 		return nil, err
 	}
 
-	found := n.survey(ctx).Problems
+	survey := n.survey(ctx)
 	switch {
 	case n.isClosed():
 		return nil, raftlog.Retry(ErrClosed)
@@ -69,8 +70,15 @@ func (n *Node) Problems(ctx context.Context) ([]Problem, error) {
 		return nil, raftlog.Retry(ctx.Err())
 	}
 
+	// Members that deny their reports would otherwise be listed as down.
+	for _, m := range survey.Members {
+		if permit.IsDenial(m.Err) {
+			return nil, m.Err
+		}
+	}
+
 	var all []Problem
-	for _, p := range found {
+	for _, p := range survey.Problems {
 		all = append(all, problemOf(p))
 	}
 	return all, nil

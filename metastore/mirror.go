@@ -59,6 +59,8 @@ type mirror struct {
 
 	// Recent and older deletions, with the topics' names if known. Guarded by machine.mu.
 	tombstones [2]map[raftlog.Incarnation]string
+	// filtered says that the catalog may lack topics; see mirror_filter.go. It changes under machine.mu.
+	filtered atomic.Bool
 }
 
 // OpenMirror returns a Store for a node that is not a member. It has no disk and no raft
@@ -199,7 +201,7 @@ func (m *mirror) poll(ctx context.Context, q mirrorRequest, timeout time.Duratio
 	bounded = netaddr.AllowCall(bounded, timeout)
 
 	q.since = m.s.machine.applied().Index
-	u, err := m.s.fetchUpdate(bounded, source, q)
+	u, err := m.fetch(bounded, source, q)
 	if err == nil {
 		err = m.apply(u)
 	}
@@ -289,9 +291,10 @@ func (m *mirror) apply(u *mirrorUpdate) error {
 	if had != 0 && (u.cluster.ID != c.cluster.ID || u.cluster.Epoch != c.cluster.Epoch) {
 		return fmt.Errorf("%w: node %d belongs to cluster %v epoch %d", ErrUnavailable, u.responder, u.cluster.ID, u.cluster.Epoch)
 	}
-	if u.index <= had {
+	if u.index < had || (u.index == had && !m.revealsLocked(u)) {
 		return nil
 	}
+	m.filtered.Store(u.filtered || (m.filtered.Load() && !u.complete))
 
 	// A complete update lists no deletions: every topic that it lacks was deleted.
 	deleted := u.deleted
@@ -329,7 +332,7 @@ func (m *mirror) apply(u *mirrorUpdate) error {
 	c.summary = u.summary
 	mc.mu.changeLog.add(u.index, changes)
 	mc.mu.watched.wake(changes)
-	mc.publishLocked(applied{Index: u.index, Conf: u.conf}, u.changedAt > had)
+	mc.publishLocked(applied{Index: u.index, Conf: u.conf}, u.changedAt > had || u.index == had)
 	return nil
 }
 

@@ -35,6 +35,8 @@ import (
 // requested. It then waits up to wait-ms while there is no news: nothing has changed after
 // since, and it has the request's term and leader.
 //
+// The last deleted ID is zero if the member has left topics out; see mirror_filter.go.
+//
 // A member refuses below cluster version 5, and names those that hold the version back.
 const MethodMirror = "meta.mirror"
 
@@ -83,6 +85,7 @@ type mirrorUpdate struct {
 	complete         bool
 	topics           []*Topic
 	deleted          []raftlog.Incarnation
+	filtered         bool
 }
 
 func (u *mirrorUpdate) encode() []byte {
@@ -115,15 +118,24 @@ func (u *mirrorUpdate) encode() []byte {
 
 	b = appendUint(codec.AppendBool(b, u.complete), uint64(len(u.topics)))
 	for _, t := range u.topics {
-		b = appendUint(append(append(b, t.Incarnation[:]...), t.head().encode()...), uint64(len(t.Partitions)))
-		for _, p := range t.Partitions {
-			b = appendPartition(b, p)
-		}
+		b = appendMirrored(b, t)
 	}
 
-	b = appendUint(b, uint64(len(u.deleted)))
-	for _, i := range u.deleted {
+	deleted := u.deleted
+	if u.filtered {
+		deleted = append(slices.Clip(deleted), filteredMark)
+	}
+	b = appendUint(b, uint64(len(deleted)))
+	for _, i := range deleted {
 		b = append(b, i[:]...)
+	}
+	return b
+}
+
+func appendMirrored(b []byte, t *Topic) []byte {
+	b = appendUint(append(append(b, t.Incarnation[:]...), t.head().encode()...), uint64(len(t.Partitions)))
+	for _, p := range t.Partitions {
+		b = appendPartition(b, p)
 	}
 	return b
 }
@@ -169,17 +181,31 @@ func decodeMirrorUpdate(b []byte) (*mirrorUpdate, error) {
 	for range d.Count(16) {
 		u.deleted = append(u.deleted, d.id16())
 	}
+
+	if last := len(u.deleted) - 1; last >= 0 && u.deleted[last] == filteredMark {
+		u.deleted = u.deleted[:last]
+		u.filtered = true
+	}
 	return u, d.End()
 }
 
 // serveMirror serves MethodMirror.
 func (s *Store) serveMirror(ctx context.Context, _ raftlog.NodeID, request []byte) ([]byte, error) {
+	return s.ServeMirror(ctx, request, MirrorFilter{})
+}
+
+// ServeMirror is not meant for hosts: it is exported only for the packages of this module.
+// It serves MethodMirror with a filter.
+func (s *Store) ServeMirror(ctx context.Context, request []byte, f MirrorFilter) ([]byte, error) {
 	if len(request) > 0 && request[0] > mirrorVersion {
 		return nil, &UnsupportedError{Call: MethodMirror}
 	}
 	q, err := decodeMirrorRequest(request)
 	if err != nil {
 		return nil, raftlog.Refused(fmt.Errorf("metastore: %s request: %w", MethodMirror, err))
+	}
+	if f.Refusal != nil && (q.since == 0 || q.atLeast > q.since) {
+		return nil, f.Refusal()
 	}
 
 	if !s.AppliedCaughtUp() || s.Failed() != nil {
@@ -202,15 +228,10 @@ func (s *Store) serveMirror(ctx context.Context, _ raftlog.NodeID, request []byt
 		return nil, err
 	}
 
-	st := s.awaitChange(ctx, q)
-	if err := s.stopped(); err != nil {
-		return nil, raftlog.Retry(err)
+	u, err := s.awaitUpdate(ctx, q, f)
+	if err != nil {
+		return nil, err
 	}
-
-	u := s.machine.changesSince(q.since)
-	u.responder = s.config.Node
-	u.term = st.Term
-	u.leader = st.Leader
 	return u.encode(), nil
 }
 
@@ -247,7 +268,10 @@ func (s *Store) awaitChange(ctx context.Context, q mirrorRequest) raftlog.Status
 func (m *machine) changesSince(since raftlog.Index) *mirrorUpdate {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	return m.changesSinceLocked(since)
+}
 
+func (m *machine) changesSinceLocked(since raftlog.Index) *mirrorUpdate {
 	c := m.mu.catalog
 	log := &m.mu.changeLog
 	u := &mirrorUpdate{index: m.mu.at.Index, changedAt: m.mu.changedAt, conf: m.mu.at.Conf, summary: c.summary}

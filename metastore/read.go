@@ -49,6 +49,9 @@ func (s *Store) FindTopic(ctx context.Context, name string) (Topic, error) {
 	if t := s.lookup(name); t != nil {
 		return *t, nil
 	}
+	if s.mirror != nil && s.mirror.filtered.Load() {
+		return Topic{}, fmt.Errorf("%w, or the user has no right to it", named(ErrTopicNotFound, name))
+	}
 	return Topic{}, named(ErrTopicNotFound, name)
 }
 

@@ -49,6 +49,7 @@ type clientCall struct {
 // The values of rpc.access.
 
 func anyUser(c clientCall)    { c.needs.Anyone() }
+func maySeeAll(c clientCall)  { c.needs.Overview() }
 func mayArchive(c clientCall) { archiving.Classify(c.needs, c.req) }
 
 // mayDo requires an operation on the topic or store that the request addresses.
@@ -116,7 +117,7 @@ func mayUseFeature(c clientCall) {
 	case ext.Fanout:
 		fanstate.Classify(n, p, body)
 	case ext.Mirrors:
-		mirrorstate.Classify(n, p, body)
+		mirrorstate.Classify(n, p, body, checkSourceHeaders)
 	case ext.MessageIDs:
 		n.MembersOnly()
 	}

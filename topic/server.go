@@ -59,7 +59,7 @@ func (m *Manager) rpcTable() map[string]rpc {
 		wire.MethodTime:       {since: 3, access: anyUser, node: m.serveTime},
 		forward.MethodForward: {since: 4, access: mayForward, node: m.forwarded.Forward},
 		forward.MethodCollect: {since: 4, access: anyUser, node: m.forwarded.Collect},
-		access.BrokerMethod:   {since: 4, access: anyUser, node: m.serveBroker},
+		access.BrokerMethod:   {since: 4, access: maySeeAll, node: m.serveBroker},
 		archiving.Method:      {since: 6, access: mayArchive, node: m.serveArchiving},
 		move.MethodProgress:   {since: 5, node: m.serveProgress},
 		move.MethodDisk:       {since: since.FreeSpace, node: m.serveDisk},

@@ -32,6 +32,7 @@ type Gate struct {
 	site      *hostcall.Site
 	log       *zap.Logger
 	names     Names
+	sights    sights
 
 	mu        sync.Mutex
 	allowed   map[auth.Access]bool
@@ -49,6 +50,7 @@ type Gate struct {
 type user struct {
 	checks  int
 	running chan struct{} // a slot for each call of Authorize
+	reading chan struct{} // held while the records of a request are checked
 }
 
 // NewGate returns a Gate. If authorize is nil, it allows every access.
@@ -83,6 +85,12 @@ func (g *Gate) Admit(ctx context.Context, method string, n *Needs) error {
 		a.User = n.user
 		a.Via = auth.Client
 		err = g.Check(ctx, *a)
+	}
+	if err == nil && n.push != nil {
+		err = g.admitPush(ctx, n.user, n.push)
+	}
+	if err == nil && n.sight != SeesNothing {
+		err = g.admitSight(ctx, n)
 	}
 	if err == nil && len(n.appends) > 0 {
 		g.rememberAppends(n.appends)
@@ -128,6 +136,11 @@ func (g *Gate) roundLocked(now time.Time) uint64 {
 // Check returns nil if a is allowed, an *auth.DeniedError if not, and a Retry error if ctx ends first.
 func (g *Gate) Check(ctx context.Context, a auth.Access) error {
 	ok, err := g.decide(ctx, a)
+	return g.verdict(ctx, a, ok, err)
+}
+
+// verdict turns the results of decide into that of Check.
+func (g *Gate) verdict(ctx context.Context, a auth.Access, ok bool, err error) error {
 	switch {
 	case ok:
 		return nil
@@ -180,10 +193,15 @@ var (
 	errPanicked = errors.New("the Authorize function panicked")
 )
 
-// ask calls Authorize on a goroutine of its own, and abandons it if it is slow.
+// ask calls Authorize once.
 func (g *Gate) ask(ctx context.Context, a auth.Access) (bool, error) {
-	u := g.enter(a.User)
-	defer g.leave(a.User)
+	return g.run(ctx, a.User, func(ctx context.Context) bool { return g.authorize(ctx, a) })
+}
+
+// run runs a function that calls Authorize on a goroutine of its own, and abandons it if it is slow.
+func (g *Gate) run(ctx context.Context, user string, ask func(context.Context) bool) (bool, error) {
+	u := g.enter(user)
+	defer g.leave(user)
 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -197,11 +215,11 @@ func (g *Gate) ask(ctx context.Context, a auth.Access) (bool, error) {
 		select {
 		case slot <- struct{}{}:
 			slot = nil
-			g.enter(a.User)
+			g.enter(user)
 			go func() {
-				defer g.leave(a.User)
+				defer g.leave(user)
 				defer func() { <-u.running }()
-				done <- g.site.Do(func() error { ok = g.authorize(ctx, a); return nil })
+				done <- g.site.Do(func() error { ok = ask(ctx); return nil })
 			}()
 		case err := <-done:
 			if err != nil {
@@ -223,7 +241,10 @@ func (g *Gate) enter(name string) *user {
 	defer g.mu.Unlock()
 	u := g.users[name]
 	if u == nil {
-		u = &user{running: make(chan struct{}, maxRunning)}
+		u = &user{
+			running: make(chan struct{}, maxRunning),
+			reading: make(chan struct{}, 1),
+		}
 		g.users[name] = u
 	}
 	u.checks++

@@ -37,6 +37,8 @@ type Needs struct {
 	user       string
 	accesses   []auth.Access
 	appends    []appender // for the gate to remember if the request is allowed
+	push       *push
+	sight      Sight // the least that the user must have
 	classified bool
 	err        error
 }

@@ -40,6 +40,10 @@ type Access struct {
 	// nothing. A function that allows only such reads lets a user see records, jobs and keys, but not
 	// take jobs, join a group, attach a child or back up.
 	ViewOnly bool
+	// MirrorOnly marks a second question about a Write that has just been denied, if the request is that
+	// of a mirror. A function that allows only such writes lets a user push to Topic under the user's own
+	// name, and do nothing else to it.
+	MirrorOnly bool
 }
 
 // An Operation is a kind of Access. Each is asked for separately: producers and consumers may also

@@ -90,6 +90,7 @@ var applicable = map[string][]string{
 	"queue":    {"describe", "view", "read", "create", "alter", "delete"},
 	"group":    {"describe", "view", "read", "alter", "delete"},
 	"producer": {"write"},
+	"store":    {"describe", "view", "read", "write", "create", "alter", "delete"},
 }
 
 // operationsMistake reports a list of which no operation applies to a kind. One is enough, since a line

@@ -135,7 +135,7 @@ func TestRequestsOfEachMethod(t *testing.T) {
 	eachSetup(t, 4, func(c *cluster) {
 		c.Create("in", stele.TopicConfig{})
 		c.Create("doomed", stele.TopicConfig{})
-		c.rules("worker * all,manage")
+		c.rules("worker * all,manage\nother elsewhere describe")
 		member, allowed, denied := c.caller("", clientID), c.caller("worker", clientID+1), c.caller("other", clientID+2)
 		posing := c.caller("worker", uint64(c.nodes[2].Status().Node))
 		posing.cluster = &cluster{Fixture: c.Fixture, nodes: c.nodes} // a relay denies it for itself

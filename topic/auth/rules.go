@@ -4,17 +4,26 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"iter"
 	"slices"
 	"strings"
 
+	"github.com/stelelog/stele/internal/permit/inquiry"
 	"github.com/stelelog/stele/raftlog"
 )
 
 // Rules is a list of what users may do. All else is denied, so the zero value denies everything. It
 // is safe for concurrent use.
 type Rules struct {
-	byUser   map[string][]rule // "*" holds those for all users
+	byUser   map[string][]rule
+	byPrefix []prefixRules // the empty prefix has those for all users
 	mistakes []*RuleError
+}
+
+// prefixRules are the rules of one line for the users whose names have a prefix.
+type prefixRules struct {
+	prefix string
+	rules  []rule
 }
 
 type rule struct {
@@ -25,8 +34,11 @@ type rule struct {
 	line       int
 }
 
-// view stands for a Read with ViewOnly among the operations of a rule.
-const view Operation = "view"
+// These appear only among the operations of a rule.
+const (
+	view   Operation = "view"   // a Read with ViewOnly
+	mirror Operation = "mirror" // a Write with MirrorOnly
+)
 
 var (
 	kinds          = []string{"topic", "queue", "group", "store", "producer"}
@@ -54,17 +66,21 @@ func (e *RuleError) Unwrap() error { return raftlog.ErrRefused }
 //	mailer      queue:emails/sender  read
 //	billing     billing.*            all
 //	*           public.*             view
+//	shop-*      sales                mirror
 //	archiver    *                    backup
 //	ops,token   *                    all,manage
 //
-// The user * is every user. A name that ends with * is a prefix, and * alone also matches the
+// A user or name that ends with * is a prefix. The user * is thus every user, and the name * also matches the
 // cluster as a whole. A name matches a topic with its queues, a group, a store and a producer,
 // unless it starts with topic:, group:, store: or producer:. queue:TOPIC/QUEUE matches only that
 // queue, and lets its users describe the topic.
 //
-// Every operation includes describe. "view" allows the reads that change nothing, whereas "read" also
+// Every operation but "mirror" includes describe. "view" allows the reads that change nothing, whereas "read" also
 // allows taking jobs and joining groups. "backup" is view with the right to back up. "all" is every
 // operation but manage. Both backup and manage need the name *.
+//
+// "mirror" lets a user push to a topic with package mirror, under the user's own name only. The clients
+// of a user with such a rule see only the topics that the user has a right to.
 //
 // A rule that is well-formed but can match nothing is accepted, and listed by [Rules.Mistakes].
 func ParseRules(text string) (*Rules, error) {
@@ -90,9 +106,13 @@ func (r *Rules) add(line int, fields []string) *RuleError {
 		return &RuleError{Value: strings.Join(fields, " "), Allowed: "three fields: users, names and operations"}
 	}
 
-	operations := []Operation{Describe}
+	var operations []Operation
 	var rules []rule
 	for op := range strings.SplitSeq(fields[2], ",") {
+		if Operation(op) != mirror { // the offsets of a topic would show what the other sources send
+			operations = append(operations, Describe)
+		}
+
 		switch op := Operation(op); {
 		case op == "all":
 			operations = append(operations, dataOperations...)
@@ -101,10 +121,10 @@ func (r *Rules) add(line int, fields []string) *RuleError {
 		case op == "backup":
 			operations = append(operations, view)
 			rules = append(rules, rule{operations: []Operation{Read}, line: line}) // no name matches only the cluster
-		case op == Manage || op == view || slices.Contains(dataOperations, op):
+		case op == Manage || op == view || op == mirror || slices.Contains(dataOperations, op):
 			operations = append(operations, op)
 		default:
-			return &RuleError{Value: string(op), Allowed: "describe, view, read, write, create, alter, delete, all, backup or manage"}
+			return &RuleError{Value: string(op), Allowed: "describe, view, read, write, mirror, create, alter, delete, all, backup or manage"}
 		}
 	}
 
@@ -120,17 +140,23 @@ func (r *Rules) add(line int, fields []string) *RuleError {
 		rules = append(rules, one)
 
 		topic, _, exact := strings.Cut(one.name, "/")
-		if one.kind == "queue" {
+		if one.kind == "queue" && slices.Contains(operations, Describe) {
 			rules = append(rules, rule{"topic", topic, !exact, []Operation{Describe}, line})
 		}
 	}
 
 	for user := range strings.SplitSeq(fields[0], ",") {
-		if user == "" || (user != "*" && strings.Contains(user, "*")) {
-			return &RuleError{Value: fields[0], Allowed: "the names of users, or *"}
+		prefix, isPrefix := strings.CutSuffix(user, "*")
+		if user == "" || strings.Contains(prefix, "*") {
+			return &RuleError{Value: fields[0], Allowed: "the names of users, or prefixes followed by *"}
 		}
+
 		r.note(line, user, userMistake(user))
-		r.byUser[user] = append(r.byUser[user], rules...)
+		if isPrefix {
+			r.byPrefix = append(r.byPrefix, prefixRules{prefix, rules})
+		} else {
+			r.byUser[user] = append(r.byUser[user], rules...)
+		}
 	}
 	return nil
 }
@@ -156,21 +182,60 @@ func parseName(text string) (r rule, _ *RuleError) {
 }
 
 // Authorize reports whether a rule allows a. It fits stele.Config.Authorize.
-func (r *Rules) Authorize(_ context.Context, a Access) bool { return r.Line(a) > 0 }
+//
+// A function that wraps it must pass ctx on. Through that, a node learns which users have no rule, and refuses their
+// clients, and which have the operation "mirror", and hides other topics from them.
+func (r *Rules) Authorize(ctx context.Context, a Access) bool {
+	if q := inquiry.From(ctx); q != nil {
+		r.answer(q, a.User)
+	}
+	return r.Line(a) > 0
+}
+
+func (r *Rules) answer(q *inquiry.Inquiry, user string) {
+	q.Consulted.Store(true)
+	for one := range r.of(user) {
+		q.Listed.Store(true)
+		if slices.Contains(one.operations, mirror) {
+			q.Mirrors.Store(true)
+		}
+	}
+}
 
 // Line returns the number, from 1, of a line whose rule allows a, or 0 if none does.
 func (r *Rules) Line(a Access) int {
-	if r == nil {
-		return 0
-	}
-	for _, user := range [...]string{a.User, "*"} {
-		for _, one := range r.byUser[user] {
-			if one.allows(&a) {
-				return one.line
-			}
+	for one := range r.of(a.User) {
+		if one.allows(&a) {
+			return one.line
 		}
 	}
 	return 0
+}
+
+// of yields the rules for a user, first those that have its whole name.
+func (r *Rules) of(user string) iter.Seq[rule] {
+	return func(yield func(rule) bool) {
+		if r == nil {
+			return
+		}
+
+		for _, one := range r.byUser[user] {
+			if !yield(one) {
+				return
+			}
+		}
+
+		for _, some := range r.byPrefix {
+			if !strings.HasPrefix(user, some.prefix) {
+				continue
+			}
+			for _, one := range some.rules {
+				if !yield(one) {
+					return
+				}
+			}
+		}
+	}
 }
 
 func (r rule) allows(a *Access) bool {
@@ -196,5 +261,14 @@ func (r rule) allows(a *Access) bool {
 	if !matches || (name == "" && r.kind != "") {
 		return false
 	}
-	return slices.Contains(r.operations, a.Operation) || (a.Operation == Read && a.ViewOnly && slices.Contains(r.operations, view))
+
+	switch {
+	case slices.Contains(r.operations, a.Operation):
+		return true
+	case a.Operation == Read && a.ViewOnly:
+		return slices.Contains(r.operations, view)
+	case a.Operation == Write && a.MirrorOnly:
+		return slices.Contains(r.operations, mirror)
+	}
+	return false
 }

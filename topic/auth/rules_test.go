@@ -40,7 +40,9 @@ func TestRules(t *testing.T) {
 		backup    *                    read
 		ops       *                    all,manage
 		report    orders               view
-		archiver  *                    backup`)
+		archiver  *                    backup
+		shop-*    sales                mirror
+		till      sales                mirror,view`)
 	require.NoError(t, err)
 	require.Empty(t, rules.Mistakes())
 	require.Equal(t, 4, rules.Line(auth.Access{User: "mailer", Operation: auth.Describe, Topic: "emails"}))
@@ -93,6 +95,15 @@ func TestRules(t *testing.T) {
 		{"archiver", auth.Read, a{Store: "s", ViewOnly: true}, true},
 		{"archiver", auth.Read, a{Topic: "orders", Queue: "q"}, false},
 		{"archiver", auth.Read, a{Group: "g"}, false},
+		{"shop-1", auth.Write, a{Topic: "sales", MirrorOnly: true}, true},
+		{"shop-1", auth.Write, a{Topic: "sales"}, false},
+		{"shop-1", auth.Describe, a{Topic: "sales"}, false},
+		{"shop-1", auth.Delete, a{Topic: "sales", MirrorOnly: true}, false},
+		{"shop-1", auth.Write, a{Topic: "orders", MirrorOnly: true}, false},
+		{"shop", auth.Write, a{Topic: "sales", MirrorOnly: true}, false},
+		{"till", auth.Describe, a{Topic: "sales"}, true},
+		{"report", auth.Write, a{Topic: "orders", MirrorOnly: true}, false},
+		{"api", auth.Write, a{Topic: "orders", MirrorOnly: true}, true},
 	} {
 		c.on.User, c.on.Operation = c.user, c.op
 		require.Equal(t, c.allows, rules.Authorize(t.Context(), c.on), "%d: %+v", i, c.on)
@@ -104,7 +115,7 @@ func TestInvalidRules(t *testing.T) {
 	for line, value := range map[string]string{
 		"api orders": "api orders", "api a, b read": "api a, b read", "api orders wirte": "wirte", "api orders read,": "",
 		"api orders manage": "orders", "api a*b read": "a*b", "api ,a read": "", "api table:a read": "table:a",
-		"api queue:a read": "queue:a", "api* a read": "api*", "api topic: read": "topic:",
+		"api queue:a read": "queue:a", "a*i a read": "a*i", "api topic: read": "topic:",
 		"api orders backup": "orders", "api queue:a/ read": "queue:a/", "api queue:/q read": "queue:/q",
 	} {
 		_, err := auth.ParseRules("\na b read\n" + line)
@@ -126,6 +137,7 @@ func TestMistakes(t *testing.T) {
 		"api: orders write": "without a colon", "//api a read": "comment", "api\u200b a read": "invisible",
 		"u .* read": "regular expression", "u order? read": "A-Z", "u store:kv/config read": "A-Z", "u topic:+coord read": "A-Z",
 		"u queue:a/b write": "on a queue", "u group:g create": "on a group", "u producer:p read": "on a producer",
+		"u store:s mirror": "on a store",
 	} {
 		rules, err := auth.ParseRules("\na b read\n" + line)
 		require.NoError(t, err, "release 0.4.0 loads %s", line)

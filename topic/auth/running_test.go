@@ -29,7 +29,7 @@ func TestDeniedTopicFailsNoOtherBatch(t *testing.T) {
 		c := start(t, setup{}, 1)
 		c.Create("mine", stele.TopicConfig{Replicas: 1})
 		c.Create("theirs", stele.TopicConfig{Replicas: 1})
-		c.rules("worker mine write")
+		c.rules("worker mine write\nother elsewhere write")
 		p := must(c.connect(c.config("worker")).NewProducer(stele.ProducerConfig{}))
 		var wg sync.WaitGroup
 		var allowed, denied atomic.Int64
@@ -169,7 +169,7 @@ func TestOlderMemberGivesNoRights(t *testing.T) {
 		})
 		c.Create("in", stele.TopicConfig{Replicas: 2})
 		require.NoError(t, c.nodes[0].TransferLeadership(c.Ctx, stele.TopicPartition{Topic: "in"}, "node-1"))
-		c.rules("worker in write")
+		c.rules("worker in write\nother elsewhere write")
 		produce := func(user string) func() error {
 			p := must(c.connect(c.config(user)).NewProducer(stele.ProducerConfig{}))
 			time.Sleep(5 * time.Second) // until it has found the relay

@@ -327,6 +327,8 @@ var users = map[string]func(*world){
 		cfg := service.RepeatConfig{Timeout: time.Minute, NoOverlap: true, LatestOnly: true}
 		w.recurs(func(s *service.Service, run handler) { s.RepeatWith("billing:report", "@every 20s", cfg, run) })
 	},
+	"Pushes to orders with a mirror, under its own name only": func(w *world) { w.pushes("worker") },
+	"Pushes to it under any name":                             func(w *world) { w.pushes("shop") },
 	"Backs up": func(w *world) {
 		w.fill()
 		var since backup.Summary

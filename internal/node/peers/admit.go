@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/stelelog/stele/internal/permit"
+	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -12,8 +13,8 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// The credential decides the role, and the node ID that a peer claims decides nothing. This file is
-// all that enforces it. It comes before checkEpoch, with which a member can fence this node, and
+// The credential decides the role, and the node ID that a peer claims decides nothing. This file
+// enforces it, and metadata.go filters what a user sees. It comes before checkEpoch, with which a member can fence this node, and
 // before anything records a peer's address.
 
 // Gate returns the node's gate, which the Kafka listener and the admin handler ask too.
@@ -56,13 +57,18 @@ func (n *Network) admit(ctx context.Context, from transport.Peer, method string,
 
 func (n *Network) classify(ctx context.Context, needs *permit.Needs, method string, req []byte) {
 	row, listed := n.rpcs[method]
+	overview := method == status.Method && string(req) != status.GraceRequest && n.cfg.Gate.Restricts()
 	switch p := n.parts.Load(); {
-	case row.users:
+	case row.users && !overview:
 		needs.Anyone()
-	case listed:
+	case listed && !overview:
 		needs.MembersOnly()
+	case p != nil && overview:
+		needs.Meta = p.Meta
+		needs.Overview()
 	case p != nil && method == metastore.MethodPropose:
 		needs.Meta = p.Meta
+		needs.AnyRule()
 		metastore.Classify(needs, req)
 	case p != nil:
 		needs.Meta = p.Meta

@@ -15,6 +15,7 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -220,6 +221,9 @@ func (c *Client) call(ctx context.Context, to raftlog.NodeID, method string, req
 		low := &metastore.ClusterVersionError{Needs: 5, Has: 4, Behind: []string{c.addrs[a.index]}}
 		return nil, fmt.Errorf("%s runs release 0.2.0 or older, which serves no clients: %w", c.addrs[a.index], low)
 	}
+	if permit.IsDenial(a.err) { // all members have the same rules
+		return nil, a.err
+	}
 	return nil, summarize(c.addrs, c.errs)
 }
 
@@ -278,7 +282,7 @@ func (c *Client) askFirst(ctx context.Context, req []byte) (a answer) {
 			c.next = (first + asked) % len(c.addrs)
 			c.errs[a.index] = a.err
 			c.mu.Unlock()
-			if a.err == nil || a.unsupported() {
+			if a.err == nil || a.unsupported() || permit.IsDenial(a.err) {
 				return a
 			}
 			waiting--

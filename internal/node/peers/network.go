@@ -383,11 +383,11 @@ func (n *Network) rpcTable() map[string]rpc {
 		probeMethod:            {callers: anyCluster, users: true, serve: n.answerProbe},
 		limitMethod:            {callers: anyCluster, users: true, serve: serveLimit},
 		partMethod:             {callers: anyCluster, users: true, serve: n.servePart}, // the call that it answers was admitted
-		clientMethod:           {callers: anyCluster, users: true, serve: n.serveClient},
+		clientMethod:           {callers: anyCluster, users: true, serve: n.serveMetadata},
 		watchMethod:            {callers: ownCluster, users: true, serve: n.answerWatch},
 		status.Method:          {callers: ownCluster, users: true, serve: n.report},
 		status.MethodProblems:  {callers: ownCluster, users: true, serve: n.takeProblems},
-		metastore.MethodMirror: {callers: ownCluster, users: true},
+		metastore.MethodMirror: {callers: ownCluster, users: true, serve: n.serveMetadata},
 	}
 	if n.cfg.NoRelay {
 		table[relayMethod] = rpc{}
@@ -443,14 +443,6 @@ func serveLimit(context.Context, request) ([]byte, error) { return nil, nil }
 
 func (n *Network) servePart(_ context.Context, q request) ([]byte, error) {
 	return n.held.part(q.body, n.Limit())
-}
-
-func (n *Network) serveClient(ctx context.Context, q request) ([]byte, error) {
-	p := n.parts.Load()
-	if p == nil {
-		return nil, raftlog.Retry(n.cfg.ErrNotReady)
-	}
-	return p.Meta.HandleCall(ctx, raftlog.NodeID(q.from.Node), metastore.MethodMirror, q.body)
 }
 
 // openStream opens a stream to a node; errors carry an outcome.

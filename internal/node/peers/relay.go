@@ -297,6 +297,9 @@ func (n *Network) relayCall(ctx context.Context, q request) ([]byte, error) {
 	if r := n.roster.Load(); r != nil && e.to == r.self && e.method != relayMethod { // this node is a client's entrance
 		return n.deliverCall(ctx, q.from, true, e.method, body)
 	}
+	if n.servesInstead(ctx, q.from, e.method) {
+		return n.deliverCall(ctx, q.from, false, e.method, body)
+	}
 
 	e, addr, err := n.readdress(q.from, e)
 	if err != nil {

@@ -124,7 +124,7 @@ func runRulesCan(_ context.Context, args []string, io console) error {
 	return cmdline.Exit(cmdline.ExitFailed, why)
 }
 
-var ruleOperations = []string{"describe", "view", "read", "write", "create", "alter", "delete", "backup", "manage"}
+var ruleOperations = []string{"describe", "view", "read", "write", "mirror", "create", "alter", "delete", "backup", "manage"}
 
 // accessOf returns what a node would ask its rules, given the values of the flags.
 func accessOf(a auth.Access) (auth.Access, error) {
@@ -140,6 +140,11 @@ func accessOf(a auth.Access) (auth.Access, error) {
 		return a, cmdline.Usagef("-topic %q: name a queue with -queue", a.Topic)
 	case names > 0 && (op == "backup" || op == auth.Manage):
 		return a, cmdline.Usagef("-operation %s concerns the whole cluster, and takes no name", op)
+	case op == "mirror" && (a.Topic == "" || a.Queue != ""):
+		return a, cmdline.Usagef("-operation mirror concerns a topic: give -topic, and no -queue")
+	case op == "mirror":
+		a.Operation = auth.Write
+		a.MirrorOnly = true
 	case op == "backup":
 		a.Operation = auth.Read
 	case op == permit.View:

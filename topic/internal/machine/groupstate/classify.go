@@ -30,7 +30,7 @@ func Classify(n *permit.Needs, p ext.Partition, request []byte) {
 	case OpDescribe, OpSummary:
 		n.Group(auth.Describe, r.Group)
 	case OpList:
-		n.Anyone()
+		n.Overview()
 	case OpRestore:
 		n.Manage()
 	case OpResize, OpHold, OpOverwrite, OpStore, OpErase, OpPublish, OpLoad: // of the coordinator and the Kafka listener

@@ -122,7 +122,11 @@ func (r Remote) Find(ctx context.Context, id ID) (Reply, error) {
 
 // Open adds a stream unless it is open. If among is not 0, the partition chooses its home among so many.
 func (r Remote) Open(ctx context.Context, s Stream, among uint32) (Reply, error) {
-	return r.ask(ctx, r.request(encodeOpen([]Stream{s}, among)))
+	reply, err := r.ask(ctx, r.request(encodeOpen([]Stream{s}, among)))
+	if err == nil && !reply.Open && r.Sender.Name != "" {
+		return r.openBeyondShare(ctx, s, among)
+	}
+	return reply, err
 }
 
 // streamsPerRestore keeps a command far below the smallest size limit of a transport.

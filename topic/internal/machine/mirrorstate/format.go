@@ -20,7 +20,7 @@ import (
 //	command  version (1) | 1 (open) | among | streams
 //	         version (1) | 2 (forget) | source
 //
-// The files report.go, origin.go, fingerprint.go and probe.go have the rest of what cluster version 11 has added.
+// The files report.go, origin.go, share.go, fingerprint.go and probe.go have the rest of what cluster version 11 has added.
 //
 // A span is the body of a batch's relay clause, so that older clients and releases can read the batch. The
 // spans of package copystate are shorter. Its integers are little-endian.

@@ -24,7 +24,7 @@ func Serve(ctx context.Context, l ext.Appender, request []byte) ([]byte, error) 
 		d.Fill(id[:])
 		reply, err = find(l, id), d.End()
 	case opOpen:
-		reply, err = serveOpen(ctx, l, d, request)
+		reply, err = serveOpen(ctx, l, d, sender, request)
 	case opAppend:
 		reply, err = serveAppend(ctx, l, d)
 	case opReport:
@@ -107,7 +107,7 @@ func find(l ext.Leader, id ID) (r Reply) {
 }
 
 // serveOpen responds with the last of the streams.
-func serveOpen(ctx context.Context, l ext.Leader, d *codec.Decoder, request []byte) (Reply, error) {
+func serveOpen(ctx context.Context, l ext.Leader, d *codec.Decoder, sender Stream, request []byte) (Reply, error) {
 	d.UvarintMax(maxPartitions)
 	streams := readStreams(d)
 	if len(streams) == 0 {
@@ -120,7 +120,7 @@ func serveOpen(ctx context.Context, l ext.Leader, d *codec.Decoder, request []by
 	// A sender opens its stream whenever it starts, which should cost no log entry.
 	last := streams[len(streams)-1].ID()
 	if len(streams) > 1 || !find(l, last).Open {
-		if _, err := l.Propose(ctx, request); err != nil {
+		if err := proposeOpen(ctx, l, sender, request); err != nil {
 			return Reply{}, err
 		}
 	}

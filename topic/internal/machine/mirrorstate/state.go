@@ -136,6 +136,9 @@ func (s *State) Apply(e ext.Entry, command []byte) (any, error) {
 			return nil, s.open(streams, among, e.Stamp)
 		}
 
+	case opSigned:
+		return nil, s.applySigned(d, e.Stamp)
+
 	case opForget:
 		name, source := readSource(d)
 		if d.End() == nil {

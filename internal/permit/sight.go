@@ -1,0 +1,194 @@
+package permit
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/stelelog/stele/internal/permit/inquiry"
+	"github.com/stelelog/stele/internal/reserved"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/auth"
+)
+
+// A Sight says which names a user's clients get.
+type Sight uint8
+
+// The sights, from the narrowest.
+const (
+	SeesNothing Sight = iota // the user has no rule
+	SeesOwn                  // it has a rule with "mirror", and gets only the topics that it has a right to
+	SeesAll
+)
+
+const (
+	// ownFunctionFor is how long a function that has consulted no rules about a user is not asked again. It may be costly, and
+	// a client asks for metadata every few seconds.
+	ownFunctionFor = time.Minute
+	// topicsPerRun is how many topics share a goroutine, and the patience for one call of Authorize.
+	topicsPerRun = 32
+)
+
+// sights remembers the sights of users. The zero value is empty. It is safe for concurrent use.
+type sights struct {
+	narrowed atomic.Bool // some user has had less than SeesAll
+
+	mu     sync.Mutex
+	byUser map[string]knownSight
+}
+
+type knownSight struct {
+	Sight
+	until time.Time
+}
+
+func (s *sights) get(user string) (Sight, bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	known := s.byUser[user]
+	return known.Sight, time.Now().Before(known.until)
+}
+
+func (s *sights) put(user string, known knownSight) {
+	if known.Sight != SeesAll {
+		s.narrowed.Store(true)
+	}
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.byUser == nil || len(s.byUser) >= maxRemembered {
+		s.byUser = map[string]knownSight{}
+	}
+	s.byUser[user] = known
+}
+
+// Sight returns what a user sees of the topics in meta. The user is empty for a member's credential. An error has the
+// outcome Retry.
+func (g *Gate) Sight(ctx context.Context, user string, meta *metastore.Store) (Sight, error) {
+	if user == "" || g.authorize == nil {
+		return SeesAll, nil
+	}
+	if sight, ok := g.sights.get(user); ok {
+		return sight, nil
+	}
+
+	began := time.Now()
+	var q inquiry.Inquiry
+	describes, err := g.ask(inquiry.With(ctx, &q), describeCluster(user))
+	if err != nil {
+		// A faulty function must reveal nothing. Where nothing is hidden, it need not cut clients off from the metadata.
+		if q.Consulted.Load() || g.sights.narrowed.Load() || ctx.Err() != nil {
+			return SeesNothing, undecided(err)
+		}
+		return SeesAll, nil
+	}
+
+	known := knownSight{SeesAll, began.Add(remembered)}
+	switch {
+	case !q.Consulted.Load():
+		known.until = began.Add(ownFunctionFor)
+	case describes:
+	case q.Mirrors.Load():
+		known.Sight = SeesOwn
+	case !q.Listed.Load():
+		if known.Sight, err = g.sightWithoutRule(ctx, user, meta); err != nil {
+			return SeesNothing, err
+		}
+	}
+
+	g.sights.put(user, known)
+	return known.Sight, nil
+}
+
+// sightWithoutRule allows for a function that grants more than the rules that it consults.
+func (g *Gate) sightWithoutRule(ctx context.Context, user string, meta *metastore.Store) (Sight, error) {
+	var topics []*metastore.Topic
+	for _, t := range meta.Topics() {
+		if !t.IsSystem() {
+			topics = append(topics, &t)
+		}
+	}
+
+	visible, err := g.Visible(ctx, user, meta, topics)
+	if len(visible) == 0 {
+		return SeesNothing, err
+	}
+	return SeesAll, nil
+}
+
+// Visible returns those of some topics that a user with SeesOwn gets. An error has the outcome Retry.
+func (g *Gate) Visible(ctx context.Context, user string, meta *metastore.Store, topics []*metastore.Topic) ([]*metastore.Topic, error) {
+	var visible []*metastore.Topic
+	for some := range slices.Chunk(topics, topicsPerRun) {
+		var found []*metastore.Topic // an abandoned run keeps writing to it
+		_, err := g.run(ctx, user, func(ctx context.Context) bool {
+			for _, t := range some {
+				if g.sees(ctx, user, meta, t) {
+					found = append(found, t)
+				}
+			}
+			return true
+		})
+		if err != nil {
+			return nil, undecided(err)
+		}
+		visible = append(visible, found...)
+	}
+	return visible, nil
+}
+
+// sees calls Authorize on the caller's goroutine.
+func (g *Gate) sees(ctx context.Context, user string, meta *metastore.Store, t *metastore.Topic) bool {
+	name := t.Name
+	if owner, hidden := reserved.OwnerOf(name); hidden {
+		whole, _ := meta.TopicByIncarnation(owner) // without one, the part belongs to the cluster
+		name = whole.Name
+	} else if t.IsSystem() {
+		return name == reserved.Coordinators // every consumer and transactor needs it
+	}
+
+	describe := Of(auth.Describe, name)
+	describe.User = user
+	describe.Via = auth.Client
+
+	push := describe
+	push.Operation = auth.Write
+	push.MirrorOnly = true
+	return g.authorize(ctx, describe) || (push.Topic != "" && g.authorize(ctx, push))
+}
+
+// Overview allows a request whose response has the names or sizes of what belongs to others. n.Meta must be set.
+func (n *Needs) Overview() {
+	n.classified = true
+	n.sight = SeesAll
+}
+
+// AnyRule denies a request to a user without any rule, even if it needs no access. It does not classify the request.
+func (n *Needs) AnyRule() { n.sight = max(n.sight, SeesOwn) }
+
+func (g *Gate) admitSight(ctx context.Context, n *Needs) error {
+	switch sight, err := g.Sight(ctx, n.user, n.Meta); {
+	case err != nil, sight >= n.sight:
+		return err
+	case sight == SeesNothing:
+		return g.DenyWithoutRule(n.user)
+	}
+	return g.Deny(describeCluster(n.user), "a user with the operation mirror sees only its own topics")
+}
+
+// DenyWithoutRule is Deny for a user with SeesNothing.
+func (g *Gate) DenyWithoutRule(user string) error {
+	return g.Deny(auth.Access{User: user, Via: auth.Client}, "the cluster's access rules have no line for this user")
+}
+
+func describeCluster(user string) auth.Access {
+	return auth.Access{User: user, Operation: auth.Describe, Via: auth.Client}
+}
+
+func undecided(cause error) error {
+	return raftlog.Retry(fmt.Errorf("stele: cannot tell which topics the user may see: %w", cause))
+}

@@ -1,0 +1,56 @@
+package topic
+
+import (
+	"fmt"
+
+	"github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/topic/internal/machine/mirrorstate"
+	"github.com/stelelog/stele/topic/record"
+)
+
+// maxCheckedBytes bounds the decompressed records of a request that checkSourceHeaders reads. A sender stops adding records at 32 MiB,
+// and the last one may have 16 MiB.
+const maxCheckedBytes = 64 << 20
+
+// checkSourceHeaders is a mirrorstate.SourceCheck. It decompresses one batch at a time.
+func checkSourceHeaders(source string, batches [][]byte) error {
+	var it batch.Records
+	size := 0
+	for _, encoded := range batches {
+		b, _, err := batch.Read(encoded)
+		if err != nil {
+			return err
+		}
+		if size += b.RecordsSize(); size > maxCheckedBytes {
+			return fmt.Errorf("a request has more than %d MiB of records", maxCheckedBytes>>20)
+		}
+		if b.Kind() != KindData { // it has no records to check
+			return batch.Corrupt("kind %d", b.Kind())
+		}
+
+		for it.Reset(b); it.Next(); {
+			if !hasOnlySource(it.Record().Headers, source) {
+				return fmt.Errorf("each record must have exactly one header %s, with that name", mirrorstate.SourceHeader)
+			}
+		}
+		if err := it.Err(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// hasOnlySource rejects a second header too, because some readers take the first of a key and others the last.
+func hasOnlySource(headers []record.Header, source string) bool {
+	found := false
+	for _, h := range headers {
+		if h.Key != mirrorstate.SourceHeader {
+			continue
+		}
+		if found || string(h.Value) != source {
+			return false
+		}
+		found = true
+	}
+	return found
+}
