@@ -9,12 +9,13 @@ import (
 
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/machine/mirrorstate"
 	"github.com/stelelog/stele/topic/record"
 )
 
 // The package's comment describes these.
 const (
-	headerSource  = "stele-mirror-source"
+	headerSource  = mirrorstate.SourceHeader
 	headerEarlier = "stele-mirror-earlier-source"
 	headerVia     = "stele-mirror-via"
 	headerLost    = "stele-mirror-lost"
