@@ -86,13 +86,17 @@ func (h extHost) leader(r *replica, id ext.ID) (*extLeader, error) {
 	if l, ok := x.running.Load(key); ok {
 		return l.(*extLeader), nil
 	}
-	if x.newServer[id] == nil {
+	newServer := x.newServer[id]
+	if id == ext.Mirrors { // every member is a destination, whether or not its host imports package mirror
+		newServer = h.m.newMirrorServer
+	}
+	if newServer == nil {
 		return nil, errNoServer
 	}
 
 	lifetime, cancel := context.WithCancel(h.m.lifetime)
 	l := &extLeader{serverKey: key, m: h.m, lifetime: lifetime}
-	l.server = x.newServer[id](l)
+	l.server = newServer(l)
 	x.running.Store(key, l)
 	x.started.Store(true)
 
@@ -259,7 +263,7 @@ func (h extHost) superviseReplica(r *replica) bool {
 	}
 
 	ids, err := r.part.Features()
-	ids = h.m.withFanout(r, ids)
+	ids = h.m.withFanout(r, r.withoutIdleMirrors(ids))
 	if len(ids) == 0 {
 		return err != nil
 	}

@@ -58,6 +58,7 @@ var drills = slices.Concat(
 	progressDrills,
 	groupDrills,
 	mirrorDrills,
+	sourceDrills,
 	unreportedDrills,
 	recurringDrills,
 	removedJobDrills,

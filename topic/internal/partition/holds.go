@@ -10,6 +10,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine"
 	"github.com/stelelog/stele/topic/internal/machine/hold"
+	"github.com/stelelog/stele/topic/internal/machine/mirrorstate"
 )
 
 // Hold returns the lowest offset that a queue, child topic or backup still needs, and which one
@@ -82,7 +83,7 @@ func (p *Partition) Snapshot(features cut.Set) (out cut.Snapshot, err error) {
 			if m != nil {
 				out.Features |= cut.SetOf(id)
 				if features.Has(id) {
-					out.States[id] = m.Append(nil)
+					out.States[id] = encodeForBackup(m)
 				}
 			}
 		}
@@ -93,6 +94,14 @@ func (p *Partition) Snapshot(features cut.Set) (out cut.Snapshot, err error) {
 		out.States[id] = once.WithoutHistory(out.States[id])
 	}
 	return out, err
+}
+
+// encodeForBackup leaves out the reports and the origin of mirrors, which a client of 0.12.0 cannot read, and no backup holds.
+func encodeForBackup(m ext.Machine) []byte {
+	if mirrors, ok := m.(*mirrorstate.State); ok {
+		return mirrors.AppendStreams(nil)
+	}
+	return m.Append(nil)
 }
 
 // QueueHold reports whether the partition has ever had a queue. If so, it returns the

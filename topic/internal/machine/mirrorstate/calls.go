@@ -15,7 +15,7 @@ import (
 //
 //	version (1) | 3 (find) | stream ID (16)
 //	version (1) | 4 (append) | at least one of: span (64) | length | batch
-//	version (1) | 5 (list)
+//	version (1) | 5 (list) | from cluster version 11, optionally: 1 (1), which asks for the reports and the origin too
 //	version (1) | 7 (signed) | source | partition | another request
 //	version (1) | 8 (relatives)
 //	version (1) | 10 (origin)
@@ -161,7 +161,14 @@ func (r Remote) Append(ctx context.Context, b Batches) (Reply, error) {
 }
 
 // List returns the partition's state, which has every change that was committed before the call.
-func (r Remote) List(ctx context.Context) (*State, error) { return r.list(ctx, opList) }
+func (r Remote) List(ctx context.Context) (*State, error) {
+	if r.TakesReports() {
+		return r.list(ctx, encodeWholeList())
+	}
+	return r.list(ctx, begin(opList))
+}
+
+func encodeWholeList() []byte { return codec.AppendBool(begin(opList), true) }
 
 // Relatives returns the result of State.Relatives for r.Sender.
 func (r Remote) Relatives(ctx context.Context) ([]Stream, error) {
@@ -170,15 +177,15 @@ func (r Remote) Relatives(ctx context.Context) ([]Stream, error) {
 		op = opRelatives
 	}
 
-	state, err := r.list(ctx, op)
+	state, err := r.list(ctx, begin(op))
 	if err != nil {
 		return nil, err
 	}
 	return state.Relatives(r.Sender).Streams(), nil
 }
 
-func (r Remote) list(ctx context.Context, op byte) (*State, error) {
-	q := r.request(begin(op))
+func (r Remote) list(ctx context.Context, request []byte) (*State, error) {
+	q := r.request(request)
 	q.Bulk = new(netaddr.Bulk)
 	response, err := r.Host.Call(ctx, q)
 	if err != nil {
@@ -200,7 +207,7 @@ func (r Remote) Report(ctx context.Context, report Report) (Reply, error) {
 	report.Detail = report.Detail[:min(len(report.Detail), MaxDetail)]
 	q := r.request(encodeReports(streamReport{r.Sender.ID(), report}))
 	q.Once = true // the sender has a newer one by the time of the next attempt
-	return r.ask(ctx, q)
+	return r.ask(context.WithValue(ctx, localSender{}, r.Host.Env().Meta), q)
 }
 
 // SetOrigin tells a partition what it has been restored from. It needs TakesReports.

@@ -206,16 +206,18 @@ func Read(data []byte) (*State, error) {
 
 // Append implements ext.Machine.
 func (s *State) Append(b []byte) []byte {
-	streams := s.Streams()
-
 	// Replicas of cluster version 10 must have the same bytes.
 	if len(s.reports) == 0 && s.origin == (Origin{}) {
-		return appendStreams(append(b, version), streams)
+		return s.AppendStreams(b)
 	}
 
+	streams := s.Streams()
 	b = appendStreams(append(b, fullState), streams)
 	for _, stream := range streams {
 		b = s.reports[stream.ID()].append(b)
 	}
 	return s.origin.append(b)
 }
+
+// AppendStreams encodes the state without its reports and its origin, which every release with mirrors can read.
+func (s *State) AppendStreams(b []byte) []byte { return appendStreams(append(b, version), s.Streams()) }

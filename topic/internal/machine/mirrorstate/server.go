@@ -3,14 +3,33 @@ package mirrorstate
 import (
 	"context"
 	"errors"
-	"time"
+	"sync"
 
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/topic/internal/ext"
 )
 
-// Serve answers a request.
-func Serve(ctx context.Context, l ext.Appender, request []byte) ([]byte, error) {
+// A Server serves a partition's streams for one term of its leader. It implements ext.Server.
+type Server struct {
+	env    ext.Env
+	leader ext.Appender
+
+	mu       sync.Mutex // may be held during a View, but not during a proposal
+	contacts map[ID]contact
+}
+
+// NewServer returns a server. It needs Run only if the partition has streams.
+func NewServer(env ext.Env, l ext.Appender) *Server {
+	return &Server{
+		env:      env,
+		leader:   l,
+		contacts: map[ID]contact{},
+	}
+}
+
+// Handle implements ext.Server.
+func (s *Server) Handle(ctx context.Context, request []byte) ([]byte, error) {
+	l := s.leader
 	sender, request, err := unsign(request)
 	if err != nil {
 		return nil, err
@@ -23,12 +42,15 @@ func Serve(ctx context.Context, l ext.Appender, request []byte) ([]byte, error) 
 		var id ID
 		d.Fill(id[:])
 		reply, err = find(l, id), d.End()
+		if err == nil && sender.Name == "" {
+			s.hearOldSender(id)
+		}
 	case opOpen:
-		reply, err = serveOpen(ctx, l, d, sender, request)
+		reply, err = s.serveOpen(ctx, d, sender, request)
 	case opAppend:
 		reply, err = serveAppend(ctx, l, d)
 	case opReport:
-		reply, err = serveReport(ctx, l, d, sender)
+		reply, err = s.serveReport(ctx, d, sender)
 
 	case opForget:
 		readSource(d)
@@ -42,7 +64,7 @@ func Serve(ctx context.Context, l ext.Appender, request []byte) ([]byte, error) 
 	case opFingerprint:
 		return serveFingerprint(l, d)
 	case opList:
-		return view(ctx, l, d, func(s *State) []byte { return s.Append(nil) })
+		return s.serveList(ctx, d)
 	case opRelatives:
 		return view(ctx, l, d, func(s *State) []byte { return s.Relatives(sender).Append(nil) })
 	case opOrigin:
@@ -59,6 +81,8 @@ func Serve(ctx context.Context, l ext.Appender, request []byte) ([]byte, error) 
 	// A sender that does not sign cannot decode a report.
 	if sender.Name == "" {
 		reply.Report = Report{}
+	} else {
+		reply = s.withLastReport(reply)
 	}
 	return reply.encode(), nil
 }
@@ -84,18 +108,19 @@ func view(ctx context.Context, l ext.Leader, d *codec.Decoder, encode func(*Stat
 	return response, nil
 }
 
-func serveReport(ctx context.Context, l ext.Leader, d *codec.Decoder, sender Stream) (Reply, error) {
-	reports := readReports(d)
-	if len(reports) != 1 || reports[0].id != sender.ID() {
-		d.Failf("a report must be about the stream that has signed it")
-	}
-	if err := d.End(); err != nil {
-		return Reply{}, err
+func (s *Server) serveList(ctx context.Context, d *codec.Decoder) ([]byte, error) {
+	// A client of 0.12.0 can decode only the streams.
+	if whole := d.Len() > 0 && d.Bool(); !whole {
+		return view(ctx, s.leader, d, func(s *State) []byte { return s.AppendStreams(nil) })
 	}
 
-	reports[0].Contact = time.Now().UnixMilli()
-	_, err := l.Propose(ctx, encodeReports(reports...))
-	return find(l, sender.ID()), err
+	if err := d.End(); err != nil {
+		return nil, err
+	}
+	if err := s.leader.Barrier(ctx); err != nil {
+		return nil, err
+	}
+	return s.current().Append(nil), nil
 }
 
 func find(l ext.Leader, id ID) (r Reply) {
@@ -107,7 +132,8 @@ func find(l ext.Leader, id ID) (r Reply) {
 }
 
 // serveOpen responds with the last of the streams.
-func serveOpen(ctx context.Context, l ext.Leader, d *codec.Decoder, sender Stream, request []byte) (Reply, error) {
+func (s *Server) serveOpen(ctx context.Context, d *codec.Decoder, sender Stream, request []byte) (Reply, error) {
+	l := s.leader
 	d.UvarintMax(maxPartitions)
 	streams := readStreams(d)
 	if len(streams) == 0 {
@@ -120,6 +146,9 @@ func serveOpen(ctx context.Context, l ext.Leader, d *codec.Decoder, sender Strea
 	// A sender opens its stream whenever it starts, which should cost no log entry.
 	last := streams[len(streams)-1].ID()
 	if len(streams) > 1 || !find(l, last).Open {
+		if len(streams) == 1 { // several are a restore
+			s.beginStream(ctx, streams[0])
+		}
 		if err := proposeOpen(ctx, l, sender, request); err != nil {
 			return Reply{}, err
 		}

@@ -99,6 +99,9 @@ func (s *State) Find(id ID) (Stream, bool) {
 // Streams returns the streams, sorted by name and source.
 func (s *State) Streams() []Stream { return slices.SortedFunc(maps.Values(s.streams), Stream.compare) }
 
+// HasStreams reports whether any stream is open.
+func (s *State) HasStreams() bool { return len(s.streams) > 0 }
+
 // Holds implements ext.Machine.
 func (s *State) Holds() []ext.Hold { return nil }
 

@@ -63,6 +63,7 @@ func samplesOfVersion11(t testing.TB) [][]byte {
 		Reply{Open: true, Stream: shop, Report: stuck.Report}.encode(),
 		encodeFingerprint(15),
 		begin(opProbe),
+		encodeWholeList(),
 	)
 }
 

@@ -1,0 +1,18 @@
+package problem
+
+import "time"
+
+// MirrorSourcesStopped is a problem of a topic that mirrors feed. It stands for problems of nodes that nobody may be able to ask.
+var MirrorSourcesStopped = &Kind{
+	Code:  "mirror_sources_stopped",
+	After: time.Minute,
+	Title: "Some sources of topic {topic} have stopped copying",
+	Advice: "`stele mirror list -topic {topic}` shows each source's reason and detail. " +
+		"For `diverged`, the source's disk is an older copy, such as an image that had once been started, or a clone runs under its name. " +
+		"Give a clone its own name first. Then run `stele mirror forget -topic {topic} -source SOURCE`. " +
+		"The running source is copied again from its start, so the records in the image repeat. " +
+		"For `lost_keys` and `missed_delete`, delete this topic and create it again, and the mirrors fill it. " +
+		"Or add the `-id` that the source's detail names to that command, which leaves the extra keys in place. " +
+		"For any other reason, fix the cause in the detail, and the source continues by itself. " +
+		"A source that has been silent for two hours no longer counts.",
+}
