@@ -116,7 +116,7 @@ func TestNewNeedsAuthenticationOrInsecure(t *testing.T) {
 func TestEveryOperationChecksAccess(t *testing.T) {
 	// Only these show names, numbers and settings, and nothing of a record.
 	const describes = "listTopics describeTopic topicSettings listPartitions offsets listGroups listGroupLags describeGroup listAllQueues listQueues describeQueue " +
-		"listStores listAttachments listMirrors describeArchive listMembers planStop planDecommission listQuarantine nodeStatus listProblems ready inSync metrics statusPage openAPI"
+		"listStores listAttachments listMirrors listMirrorSources describeArchive listMembers planStop planDecommission listQuarantine nodeStatus listProblems ready inSync metrics statusPage openAPI"
 	withHost(t, func(h *host) {
 		for _, o := range server.Operations() {
 			needs := 2

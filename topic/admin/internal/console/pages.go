@@ -72,7 +72,7 @@ func (p *page) IsSilent(name string) bool { return slices.Contains(p.Silent(), n
 func (p *page) topic() {
 	p.template = "topic"
 	p.Title = p.Query.Get("topic")
-	for _, name := range []string{"topicSettings", "offsets", "listQueues"} {
+	for _, name := range []string{"topicSettings", "offsets", "listQueues", "listMirrorSources"} {
 		p.load(name, p.from("topic")...)
 	}
 	p.load("listPartitions", append(p.from("topic"), "local", "true")...)
