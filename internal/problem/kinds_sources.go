@@ -12,7 +12,7 @@ var MirrorSourcesStopped = &Kind{
 		"Give a clone its own name first. Then run `stele mirror forget -topic {topic} -source SOURCE`. " +
 		"The running source is copied again from its start, so the records in the image repeat. " +
 		"For `lost_keys` and `missed_delete`, delete this topic and create it again, and the mirrors fill it. " +
-		"Or add the `-id` that the source's detail names to that command, which leaves the extra keys in place. " +
+		"Or forget the source, with `-id` if its detail names an id, which leaves the extra keys in place. " +
 		"For any other reason, fix the cause in the detail, and the source continues by itself. " +
 		"A source that has been silent for two hours no longer counts.",
 }
