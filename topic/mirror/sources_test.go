@@ -306,6 +306,7 @@ func TestStoppedSourcesAreOneProblem(t *testing.T) {
 
 		// A source that is forgotten starts afresh under the same ID.
 		shops[0].lags(0)
+		shops[1].stops(mirrorstate.Diverged)
 		shops[1].forget()
 		d.open("shop-1", 1, 0)
 		require.Empty(w, d.stoppedSources())
