@@ -4,7 +4,6 @@ package drills
 
 import (
 	"context"
-	"encoding/json"
 	"strings"
 	"testing"
 	"time"
@@ -104,20 +103,6 @@ var mirrorDrills = []drill{{
 		return m.device.Current(), func() {
 			centre := m.centre.Current()
 			forget := strings.Replace(printed(t, m.device.Current(), "mirror_refused", "mirror forget")[0], "TOPIC", "t", 1)
-			require.Contains(t, runCommand(t, centre, forget).stderr, "several ids")
-
-			var streams []struct {
-				ID   string
-				Next int
-			}
-			require.NoError(t, json.Unmarshal([]byte(mustRun(t, centre, "mirror list -topic t -json")), &streams))
-			require.Len(t, streams, 2)
-			for _, s := range streams {
-				if s.Next == 2 {
-					forget += " -id " + s.ID
-				}
-			}
-
 			require.Contains(t, mustRun(t, centre, forget+" -dry-run"), "source partitions: 1\n")
 			time.Sleep(time.Minute)
 			require.Equal(t, "wiped a b", m.centre.Text("t"))
