@@ -19,9 +19,10 @@ func runCentre(ctx context.Context, node *stele.Node) error {
 	defer consumer.Close(context.WithoutCancel(ctx))
 
 	g, ctx := errgroup.WithContext(ctx)
+	go monitor(ctx, node)
 	g.Go(func() error {
 		return consumer.Run(ctx, func(_ context.Context, r stele.ConsumerRecord) error {
-			_, err := fmt.Printf("%s: %s\n", r.Key, r.Value)
+			_, err := fmt.Printf("%s: %s\n", sourceOf(r.Headers), r.Value)
 			return err
 		})
 	})
@@ -32,4 +33,14 @@ func runCentre(ctx context.Context, node *stele.Node) error {
 		})
 	})
 	return g.Wait()
+}
+
+// sourceOf returns the device that has sent a record. The members have checked this header, whereas a key can be anything.
+func sourceOf(headers []stele.Header) string {
+	for _, h := range headers {
+		if h.Key == "stele-mirror-source" {
+			return string(h.Value)
+		}
+	}
+	return centreName
 }

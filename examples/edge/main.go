@@ -1,7 +1,10 @@
 // Edge runs devices that record while they are offline, and a centre that gets all of their readings. Settings go the
-// other way. Run each of these in a terminal of its own, in any order:
+// other way. First make the certificates, of which each device needs only its own:
 //
-//	export STELE_SECRET=at-least-16-characters
+//	go run ./topic/admin/cmd/stele cert init -members node-1 -clients shop-1,shop-2
+//
+// Then run each of these in a terminal of its own, in any order:
+//
 //	go run ./examples/edge -name centre
 //	go run ./examples/edge -name shop-1
 //
@@ -29,6 +32,8 @@ var (
 	name   = flag.String("name", centreName, "centre, or the name of a device")
 	centre = flag.String("centre", "127.0.0.1:7100", "the address at which devices reach the centre")
 	listen = flag.String("listen", "", "the address on which the centre listens, if that differs")
+	certs  = flag.String("certs", "certs", "the folder of the certificates")
+	check  = flag.Duration("check", time.Minute, "how often the centre checks its devices")
 )
 
 // topics are the same on both sides.
@@ -50,7 +55,6 @@ func main() {
 }
 
 func run(ctx context.Context) error {
-	secret := []byte(os.Getenv("STELE_SECRET"))
 	cfg := stele.Config{
 		Dir: *name + "-data",
 	}
@@ -58,7 +62,9 @@ func run(ctx context.Context) error {
 		cfg.Cluster = centreName
 		cfg.Advertise = *centre
 		cfg.Listen = *listen
-		cfg.Secret = secret
+		if err := secure(&cfg); err != nil {
+			return err
+		}
 	}
 
 	node, err := stele.Open(ctx, cfg)
@@ -76,7 +82,12 @@ func run(ctx context.Context) error {
 	if *name == centreName {
 		return runCentre(ctx, node)
 	}
-	return runDevice(ctx, node, stele.ClientConfig{Cluster: centreName, Addrs: []string{*centre}, Secret: secret})
+	return runDevice(ctx, node, stele.ClientConfig{
+		Cluster: centreName,
+		Addrs:   []string{*centre},
+		Name:    *name,
+		TLS:     credential("clients/" + *name),
+	})
 }
 
 // storeInput stores a record for each line of standard input, until ctx ends.

@@ -25,14 +25,12 @@ import (
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/freeport"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/topic/admin/cli"
 	"github.com/stelelog/stele/topic/backup"
 )
 
-const (
-	secret = "the-secret-of-the-test"
-	// patience covers a client's wait before it accepts that its cluster was replaced.
-	patience = 3 * time.Minute
-)
+// patience covers a client's wait before it accepts that its cluster was replaced.
+const patience = 3 * time.Minute
 
 // A link is a proxy in front of the centre, which can be cut.
 type link struct {
@@ -128,15 +126,18 @@ func deploy(t *testing.T) *deployment {
 	out, err := exec.CommandContext(t.Context(), "go", "build", "-o", d.program, ".").CombinedOutput()
 	require.NoError(t, err, "%s", out)
 
+	*certs = filepath.Join(d.dir, "certs")
+	args := []string{"cert", "init", "-dir", *certs, "-members", "node-1", "-clients", "shop-1,shop-2"}
+	require.Zero(t, cli.Run(t.Context(), cli.Config{Stdout: t.Output(), Stderr: t.Output()}, args))
+
 	d.listen = freeport.Addr(t)
 	d.link = newLink(t, d.listen)
 	return d
 }
 
 func (d *deployment) start(name string) {
-	p := &process{cmd: exec.Command(d.program, "-name", name, "-centre", d.link.Addr().String(), "-listen", d.listen)}
+	p := &process{cmd: exec.Command(d.program, "-name", name, "-centre", d.link.Addr().String(), "-listen", d.listen, "-check", "200ms")}
 	p.cmd.Dir = d.dir
-	p.cmd.Env = append(os.Environ(), "STELE_SECRET="+secret)
 	p.cmd.Stderr = d.Output()
 
 	var err error
@@ -187,7 +188,8 @@ func (d *deployment) connect() *feature.Fixture {
 	client, err := stele.Connect(d.Context(), stele.ClientConfig{
 		Cluster: centreName,
 		Addrs:   []string{d.listen},
-		Secret:  []byte(secret),
+		Name:    "node-1",
+		TLS:     credential("members/node-1"),
 		Dialer: func(ctx context.Context, network, _ string) (net.Conn, error) {
 			return new(net.Dialer).DialContext(ctx, network, d.listen)
 		},
@@ -286,4 +288,19 @@ func TestReadingsArriveOnceThroughEveryFailure(t *testing.T) {
 	d.restoreCentre(&file)
 	d.start(centreName)
 	d.check(a, b)
+
+	t.Log("a device is re-imaged from an older copy of its disk, which the centre notices")
+	data := filepath.Join(d.dir, b+"-data")
+	d.running[b].kill()
+	require.NoError(t, os.CopyFS(data+"-image", os.DirFS(data)))
+	d.start(b)
+	d.check(b)
+
+	d.running[b].kill()
+	require.NoError(t, os.RemoveAll(data))
+	require.NoError(t, os.Rename(data+"-image", data))
+	d.start(b)
+	require.Eventually(t, func() bool {
+		return slices.ContainsFunc(d.running[centreName].printed(), func(line string) bool { return strings.HasPrefix(line, b+" has stopped") })
+	}, patience, 20*time.Millisecond)
 }
