@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 
+	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/machine/mirrorstate"
 	"github.com/stelelog/stele/topic/internal/partition"
@@ -28,7 +29,7 @@ func (m *Manager) serveMirror(ctx context.Context, r *replica, request []byte) (
 }
 
 func (m *Manager) newMirrorServer(l ext.Leader) ext.Server {
-	return mirrorstate.NewServer(extHost{m}.Env(), l.(ext.Appender))
+	return mirrorstate.NewServer(extHost{m}.Env(), l.(ext.Appender), batch.FingerprintIn)
 }
 
 // hasMirrorStreams must be called only once the partition's state is loaded.

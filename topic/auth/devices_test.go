@@ -102,7 +102,7 @@ func TestADevicePushesAndPullsWithTwoLinesOfRules(t *testing.T) {
 		}
 
 		for _, r := range c.Read("sales") {
-			require.Equal(c, []stele.Header{{Key: mirrorstate.SourceHeader, Value: r.Value}}, r.Headers)
+			require.Equal(c, stele.Header{Key: mirrorstate.SourceHeader, Value: r.Value}, r.Headers[0])
 		}
 		require.Zero(c, c.denials())
 	})

@@ -7,7 +7,6 @@ import (
 
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/batch"
-	"github.com/stelelog/stele/topic/internal/machine/mirrorstate"
 	"github.com/stelelog/stele/topic/record"
 )
 
@@ -94,7 +93,7 @@ func (s *stream) stillRefused(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if found != mirrorstate.Fingerprint(&kept.record) {
+	if found != batch.Fingerprint(&kept.record) {
 		s.dropRefused()
 		return nil
 	}

@@ -8,7 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/topic/internal/machine/mirrorstate"
+	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/record"
 )
 
@@ -40,5 +40,5 @@ func TestThePaceFollowsTheLink(t *testing.T) {
 // Destinations store fingerprints, so another function would make every source look like an older copy.
 func TestTheFingerprintIsStable(t *testing.T) {
 	r := record.Record{Key: []byte("1234"), Value: []byte("56789"), Timestamp: time.UnixMilli(8)}
-	require.Equal(t, uint64(0xe3069283_00000011), mirrorstate.Fingerprint(&r), "the check value of CRC-32C, and the time")
+	require.Equal(t, uint64(0xe3069283_00000011), batch.Fingerprint(&r), "the check value of CRC-32C, and the time")
 }

@@ -177,7 +177,7 @@ func (p *packer) add(ctx context.Context, r record.Record, next ext.Position) er
 
 	p.mark = mirrorstate.Mark{
 		Position:    next,
-		Fingerprint: mirrorstate.Fingerprint(&r),
+		Fingerprint: batch.Fingerprint(&r),
 		Lost:        p.mark.Lost + p.skipped,
 	}
 	p.at = next

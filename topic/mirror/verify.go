@@ -9,8 +9,8 @@ import (
 	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/machine/mirrorstate"
 )
 
 // A stream continues at the mark that its destination has. That is right only if the source still has the records that
@@ -80,5 +80,5 @@ func (s *stream) readFingerprint(ctx context.Context, offset storage.Offset) (ui
 		return 0, err
 	}
 	got, err := s.log.Read(ctx, node, ext.Position{Mark: ext.Mark{Epoch: s.at.Epoch, Offset: offset}}, 1)
-	return mirrorstate.FingerprintIn(got.Batches, offset, err)
+	return batch.FingerprintIn(got.Batches, offset, err)
 }

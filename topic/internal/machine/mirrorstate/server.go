@@ -11,19 +11,21 @@ import (
 
 // A Server serves a partition's streams for one term of its leader. It implements ext.Server.
 type Server struct {
-	env    ext.Env
-	leader ext.Appender
+	env         ext.Env
+	leader      ext.Appender
+	fingerprint Fingerprinter
 
 	mu       sync.Mutex // may be held during a View, but not during a proposal
 	contacts map[ID]contact
 }
 
 // NewServer returns a server. It needs Run only if the partition has streams.
-func NewServer(env ext.Env, l ext.Appender) *Server {
+func NewServer(env ext.Env, l ext.Appender, fingerprint Fingerprinter) *Server {
 	return &Server{
-		env:      env,
-		leader:   l,
-		contacts: map[ID]contact{},
+		env:         env,
+		leader:      l,
+		fingerprint: fingerprint,
+		contacts:    map[ID]contact{},
 	}
 }
 
@@ -62,7 +64,7 @@ func (s *Server) Handle(ctx context.Context, request []byte) ([]byte, error) {
 		return propose(ctx, l, d, request)
 
 	case opFingerprint:
-		return serveFingerprint(l, d)
+		return s.serveFingerprint(d)
 	case opList:
 		return s.serveList(ctx, d)
 	case opRelatives:
