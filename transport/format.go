@@ -37,10 +37,12 @@ import (
 //	 8 data     up to 64 KiB of a stream
 //	 9 end      empty; the sender has no more data
 //	10 finish   outcome of the stream's handler
-//	11 ping     empty for keep-alive, or a receipt: bytes per second u32
+//	11 ping     empty for keep-alive, or a receipt: bytes per second u32, or a quiet ping: u8 1
 //
 // A receipt says that more of a slow frame has arrived, and at what rate; see tcp_progress.go.
 // Releases up to 0.11.0 send none, and ignore the payload of a ping.
+//
+// A quiet ping asks for rare pings, or agrees to them; see tcp_quiet.go. Releases up to 0.12.0 take it for a keep-alive.
 //
 // An outcome is a status u8 (0 done, 1 handler error, 2 not executed), a code u8 + B, and a
 // message that fills the rest of the payload. "u8 + B" is a length byte followed by that many
@@ -280,6 +282,19 @@ func decodeReceipt(b []byte) (bytesPerSecond int, ok bool) {
 	rate := binary.LittleEndian.Uint32(b)
 	return int(rate), rate <= math.MaxInt32
 }
+
+// quietPing is the payload of a quiet ping.
+const quietPing = "\x01"
+
+// keepAlive returns the payload of a ping that is no receipt.
+func keepAlive(isQuiet bool) []byte {
+	if isQuiet {
+		return []byte(quietPing)
+	}
+	return nil
+}
+
+func isQuietPing(payload []byte) bool { return string(payload) == quietPing }
 
 type outcomeStatus uint8
 

@@ -57,6 +57,7 @@ func samples() []struct {
 		{"finish", appendFrame(nil, frameFinish, appendOutcome(nil, outcome{}), nil)},
 		{"ping", appendFrame(nil, framePing, nil, nil)},
 		{"receipt", appendFrame(nil, framePing, nil, appendReceipt(nil, 32_000))},
+		{"quiet-ping", appendFrame(nil, framePing, nil, keepAlive(true))},
 	}
 }
 
@@ -223,6 +224,9 @@ func FuzzPayload(f *testing.F) {
 		}
 		if rate, ok := decodeReceipt(b); ok {
 			require.Equal(t, b, appendReceipt(nil, rate))
+		}
+		if isQuietPing(b) {
+			require.Equal(t, b, keepAlive(true))
 		}
 		if o, err := decodeOutcome(b); err == nil {
 			if len(o.message) <= maxMessage {

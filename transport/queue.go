@@ -32,7 +32,7 @@ type sendQueue struct {
 	head     int
 	cost     int
 	pingDue  bool   // a ping is due
-	receipt  []byte // the payload of that ping, or nil
+	payload  []byte // of that ping, or nil
 	// running reports whether a link's goroutine is serving this queue.
 	running bool
 	closed  bool
@@ -156,13 +156,13 @@ func (q *sendQueue) exceed(it item) bool {
 	return true
 }
 
-// ping makes the writer send a ping ahead of the queued items. receipt is nil for a keep-alive.
-// At most one ping waits, and it carries the latest receipt.
-func (q *sendQueue) ping(receipt []byte) {
+// ping makes the writer send a ping ahead of the queued items. payload is nil for an ordinary keep-alive.
+// At most one ping waits, and it carries the latest payload.
+func (q *sendQueue) ping(payload []byte) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if receipt != nil {
-		q.receipt = receipt
+	if payload != nil {
+		q.payload = payload
 	}
 	q.pingDue = true
 	q.filled.Signal()
@@ -182,9 +182,9 @@ func (q *sendQueue) take(dst []item, limit int, stopped func() bool) ([]item, bo
 	}
 
 	if q.pingDue {
-		dst = append(dst, item{kind: framePing, body: q.receipt})
+		dst = append(dst, item{kind: framePing, body: q.payload})
 		q.pingDue = false
-		q.receipt = nil
+		q.payload = nil
 	}
 	for took := 0; q.head < len(q.items) && took < limit; q.head++ {
 		it := q.items[q.head]

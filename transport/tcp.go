@@ -13,6 +13,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/netaddr"
+	"github.com/stelelog/stele/internal/quiet"
 	"github.com/stelelog/stele/internal/slowpath"
 )
 
@@ -132,7 +133,11 @@ func (t *TCP) Start(id Identity, h Handler) error {
 	if ln != nil {
 		t.wg.Go(func() { t.accept(ln) })
 	}
-	t.wg.Go(t.watch)
+	var mode *quiet.Mode
+	if holder, ok := h.(quiet.Holder); ok {
+		mode = holder.QuietMode()
+	}
+	t.wg.Go(func() { t.watch(mode) })
 	if t.keys != nil || t.cfg.LoadSecrets != nil {
 		t.wg.Go(t.review)
 	}
@@ -250,7 +255,7 @@ func (t *TCP) untrack(c *conn) {
 }
 
 // watch sends pings and closes connections that are silent, stuck or idle.
-func (t *TCP) watch() {
+func (t *TCP) watch(mode *quiet.Mode) {
 	ticker := time.NewTicker(t.cfg.KeepAlive)
 	defer ticker.Stop()
 
@@ -261,8 +266,9 @@ func (t *TCP) watch() {
 		case <-ticker.C:
 		}
 
+		isQuiet := mode.Quiet()
 		for _, c := range t.openConns() {
-			c.tick()
+			c.tick(isQuiet)
 		}
 		t.pruneLinks()
 	}

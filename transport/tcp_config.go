@@ -105,6 +105,7 @@ type TCPConfig struct {
 	// KeepAlive is the interval between pings. The default is 1 s. A connection that receives
 	// nothing, or cannot write, for PeerTimeout is closed. The default is five times KeepAlive.
 	// A connection that is carrying a large frame over a thin link may get up to 10 s more.
+	// One from an idle mirror (see package topic/mirror) pings rarely, and gets 3 min more.
 	KeepAlive, PeerTimeout time.Duration
 	// IdleTimeout is the time after which an unused connection is closed. The default is 5 min.
 	IdleTimeout time.Duration

@@ -10,6 +10,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/stelelog/stele/internal/quiet"
 )
 
 const (
@@ -65,6 +67,7 @@ type conn struct {
 	link    *link   // nil unless a link has dialed it
 	arrival arrival // owned by the reader
 	pauses  pauses
+	quiet   quietness
 
 	closing sync.Once
 
@@ -73,12 +76,15 @@ type conn struct {
 	watched             struct {      // owned by watch
 		reads, writes, used uint64
 		silent, stuck, idle int
+		sent                uint64 // writes, as unsent last saw it
+		unsent              int    // ticks without a write
+		patience            int    // ticks of silence that are allowed on top of PeerTimeout
 	}
 }
 
 func (t *TCP) newConn(wire, under net.Conn) *conn {
 	c := &conn{t: t, wire: wire, under: under, proof: new(proof)}
-	c.ctx, c.cancel = context.WithCancelCause(context.Background())
+	c.ctx, c.cancel = context.WithCancelCause(quiet.WithConnection(context.Background(), (*quietConn)(c)))
 	c.br = bufio.NewReaderSize((*metered)(c), readBuffer)
 	return c
 }

@@ -79,7 +79,9 @@ func (c *conn) noteArrival(n int) {
 func (c *conn) notePing(payload []byte) {
 	if rate, ok := decodeReceipt(payload); ok {
 		c.noteProgress(0, rate)
+		return
 	}
+	c.noteKeepAlive(isQuietPing(payload))
 }
 
 // noteProgress notes that a slow frame moves, in either direction. answered is the call that it answers, or 0.

@@ -111,6 +111,7 @@ const (
 // Cluster version 11, supported from release 0.13.0.
 const (
 	MirrorReports = 11 // the sender of a mirror names itself in each request, and reports how it fares
+	QuietClients  = 11 // members ping the client of an idle mirror rarely, and hold its waits for minutes
 )
 
 // NewestStoreCommands is the last cluster version that has added commands to the library's stores.
