@@ -20,6 +20,7 @@ import (
 	"github.com/stelelog/stele/internal/node/peers"
 	"github.com/stelelog/stele/internal/node/startup"
 	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/quiet"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -224,6 +225,11 @@ func Connect(ctx context.Context, config ClientConfig) (*Node, error) {
 	n.events = n.newEventLoop()
 	n.credentials = n.observeCredentials()
 	n.net = n.newNetwork()
+
+	// A host's own transport may rely on the probes to notice a dead link, or to keep its connections.
+	if quiet.IsWanted(ctx) && cfg.Transport == nil {
+		n.net.Quiet = new(quiet.Mode)
+	}
 
 	if err := n.connect(ctx); err != nil {
 		n.cancel()

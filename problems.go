@@ -254,16 +254,23 @@ func (n *Node) knownProblems() []problem.Problem {
 
 // sendProblems gives a client's problems to all members while it has any, and once more when they have ended.
 func (n *Node) sendProblems(p *parts) {
-	had := false
+	var sent []problem.Problem
+	var sentAt time.Time
 	for clock.Sleep(n.ctx, problem.ClientInterval, nil) == nil {
 		blocked := n.blockedEvents(problem.HandlerHung, problem.Subject{Node: n.Name(), Worker: "callback Events"})
 		n.problems.SetFound(append(blocked, status.StoppedMachines(n.Name(), p.states.Status())...))
 
 		own := n.problems.Own()
-		if len(own) == 0 && !had {
+		if len(own) == 0 && len(sent) == 0 {
 			continue
 		}
-		had = len(own) > 0
+
+		// The members keep a quiet client's problems. A certificate that expires in a month would otherwise cost it 600 MB.
+		if n.net.Quiet.Quiet() && problem.Same(own, sent) && time.Since(sentAt) < problem.QuietInterval {
+			continue
+		}
+		sent = own
+		sentAt = time.Now()
 
 		request, err := status.Report{Problems: own}.Encode()
 		if err != nil {

@@ -12,6 +12,8 @@ const (
 	// A client repeats its problems every ClientInterval, and a member forgets them after clientLapse.
 	ClientInterval = 10 * time.Second
 	clientLapse    = 3 * ClientInterval
+	// QuietInterval replaces ClientInterval for a quiet client whose problems stay the same. See RenewClient.
+	QuietInterval = 10 * time.Minute
 	// A member keeps the problems of clientsPerUser clients of one user, and counts those of countedPerUser more.
 	clientsPerUser = 64
 	countedPerUser = 10_000
@@ -64,6 +66,34 @@ func (l *List) SetClient(user string, client uint64, reported []Problem) {
 	if len(u.listed) > clientsPerUser {
 		u.unlistOne()
 	}
+}
+
+// RenewClient acts as if a client had repeated its problems. A member calls it for as long as the client has a quiet
+// connection.
+func RenewClient(l *List, user string, client uint64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	u := l.clients[user]
+	if u == nil {
+		return
+	}
+
+	for _, clients := range []map[uint64]fromClient{u.listed, u.counted} {
+		if c, ok := clients[client]; ok {
+			c.received = time.Now()
+			clients[client] = c
+		}
+	}
+}
+
+// Same reports whether two lists name the same problems, whatever their details.
+func Same(a, b []Problem) bool {
+	missingFrom := func(list []Problem) func(Problem) bool {
+		return func(p Problem) bool {
+			return !slices.ContainsFunc(list, func(q Problem) bool { return p.Code == q.Code && p.Subject == q.Subject })
+		}
+	}
+	return !slices.ContainsFunc(a, missingFrom(b)) && !slices.ContainsFunc(b, missingFrom(a))
 }
 
 // maxMore bounds what a client says of the problems that it left out, so that sums do not overflow.

@@ -16,6 +16,7 @@ import (
 	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/permit"
+	"github.com/stelelog/stele/internal/quiet"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -86,17 +87,29 @@ func (n *Network) checkClientEpoch(from transport.Peer, r *roster) error {
 type clientContact struct {
 	round        uint64 // of its last probe
 	unrestricted bool   // it has connected with a member's credential
+	// connection carried its last direct probe. While that is quiet, the client counts without probes. It may be nil.
+	connection quiet.Connection
+	user       string // of that connection
 }
 
-// noteClientLocked records a client's probe.
-func (p *prober) noteClientLocked(from transport.Peer, direct bool) {
+// noteClientLocked records a client's probe. ctx is that of its handler.
+func (p *prober) noteClientLocked(ctx context.Context, from transport.Peer, direct bool) {
 	if p.mu.clients == nil {
 		p.mu.clients = map[raftlog.NodeID]clientContact{}
 	}
 	node := raftlog.NodeID(from.Node)
-	if c, known := p.mu.clients[node]; known || len(p.mu.clients) < maxClients {
-		p.mu.clients[node] = clientContact{p.mu.round, c.unrestricted || (direct && from.User == "")}
+	c, known := p.mu.clients[node]
+	if !known && len(p.mu.clients) >= maxClients {
+		return
 	}
+
+	c.round = p.mu.round
+	if direct {
+		c.unrestricted = c.unrestricted || from.User == ""
+		c.connection = quiet.ConnectionOf(ctx)
+		c.user = from.User
+	}
+	p.mu.clients[node] = c
 }
 
 // forgetClientsLocked drops the clients that have fallen silent.
@@ -111,7 +124,8 @@ func (p *prober) forgetClientsLocked() {
 	}
 }
 
-// Clients returns the number of clients that have probed this node in the last few seconds.
+// Clients returns the number of clients that have probed this node in the last few seconds, or have a quiet
+// connection to it.
 func (n *Network) Clients() int {
 	n.prober.mu.Lock()
 	defer n.prober.mu.Unlock()

@@ -38,6 +38,10 @@
 // ones fail unsent, so their callers go on to another node. This is the only place that knows.
 // A member that closes tells its peers, and is then silent at once; see stop.go.
 //
+// # Quiet clients
+//
+// The client of an idle mirror neither probes nor watches; see quiet.go.
+//
 // # Bulk reads
 //
 // On a host's own transport, reads with large responses wait for room in a window; see read_window.go.
@@ -60,6 +64,7 @@ import (
 	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/quiet"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
@@ -112,6 +117,7 @@ type Parts struct {
 type Network struct {
 	Transport transport.Transport
 	Genesis   *membership.Genesis
+	Quiet     *quiet.Mode // nil unless the node is a client that may go quiet
 
 	cfg           Config
 	rpcs          map[string]rpc
@@ -218,6 +224,7 @@ func (n *Network) callNode(ctx context.Context, to raftlog.NodeID, addr, method 
 		ctx = netaddr.WithRedial(ctx)
 	}
 
+	end := n.beginCall(ctx)
 	answer, err := n.callInWindow(ctx, to, func() ([]byte, error) {
 		answer, err := n.callCompatible(ctx, to, addr, method, req)
 		if err != nil {
@@ -225,6 +232,8 @@ func (n *Network) callNode(ctx context.Context, to raftlog.NodeID, addr, method 
 		}
 		return answer, nil
 	})
+	end(err)
+
 	if method == membership.Method || method == membership.MethodJoin || method == clientMethod {
 		err = explain(ctx, n.cfg.Cluster, addr, err)
 	}
@@ -343,6 +352,8 @@ func (n *Network) HandleCall(ctx context.Context, from transport.Peer, method st
 	if err := n.admit(ctx, from, method, req); err != nil {
 		return nil, err
 	}
+	n.noteQuietClient(ctx, from)
+
 	answer, err := n.respond(ctx, from, true, method, req)
 	if err != nil {
 		return nil, n.coded(err)

@@ -90,6 +90,8 @@ func (n *Network) Probe(ctx context.Context) {
 	defer probing.Wait()
 	ticker := time.NewTicker(probeInterval)
 	defer ticker.Stop()
+	n.Quiet.Doubt() // no path is known yet
+
 	for newRound := false; n.Fenced() == nil; {
 		for _, p := range n.dueProbes(newRound) {
 			probing.Go(func() {
@@ -109,7 +111,7 @@ func (n *Network) Probe(ctx context.Context) {
 		n.sampleDisk()
 		select {
 		case <-ticker.C:
-			newRound = true
+			newRound = !n.Quiet.Quiet()
 		case <-n.prober.wake:
 			newRound = false
 		case <-ctx.Done():
@@ -142,7 +144,13 @@ func (n *Network) dueProbes(newRound bool) (due []path) {
 		}
 	}
 	for node, l := range p.mu.links {
+		was := l.down
 		l.down = slices.Contains(down, node)
+
+		// A quiet client has no next round in which to find that the member is back.
+		if was && !l.down && n.Quiet != nil {
+			p.mu.early[node] = true
+		}
 	}
 
 	if newRound {
@@ -167,6 +175,7 @@ func (n *Network) dueProbes(newRound bool) (due []path) {
 
 		p.mu.probed.Broadcast()
 		clear(p.mu.early)
+		n.renewQuietClientsLocked()
 		p.forgetClientsLocked()
 		n.abandonSilentLocked()
 	}
@@ -307,7 +316,7 @@ func (n *Network) nameOf(node raftlog.NodeID) string {
 }
 
 // answerProbe responds to a probe.
-func (n *Network) answerProbe(_ context.Context, q request) ([]byte, error) {
+func (n *Network) answerProbe(ctx context.Context, q request) ([]byte, error) {
 	if n.parts.Load() == nil || notify.Closed(n.watchers.stopping) {
 		return nil, raftlog.Retry(n.cfg.ErrNotReady)
 	}
@@ -320,7 +329,7 @@ func (n *Network) answerProbe(_ context.Context, q request) ([]byte, error) {
 	defer p.mu.Unlock()
 	reply := probeReply{node: r.self, disk: p.mu.disk, watchable: true}
 	if isClient(q.from.Node) && n.serves(q.from) {
-		p.noteClientLocked(q.from, q.direct)
+		p.noteClientLocked(ctx, q.from, q.direct)
 	}
 	if l := p.mu.links[node]; l != nil && member && q.direct {
 		p.mu.contacts[node] = contact{q.from.Process, p.mu.round}

@@ -23,7 +23,9 @@ const (
 func (c *Client) WaitReplaced(ctx context.Context) []string {
 	sightings := 0
 	for clock.Sleep(ctx, replacedInterval, nil) == nil && c.net.Fenced() == nil {
-		lost := !c.net.responded.Swap(false)
+		// A quiet client has asked nobody, so it has missed no response. That also holds until its next check.
+		isQuiet := c.net.Quiet.Quiet()
+		lost := !c.net.responded.Swap(isQuiet) && !isQuiet
 		c.lost.Store(lost)
 		if !lost {
 			sightings = 0

@@ -31,7 +31,7 @@ var errStopped = errors.New("it has stopped")
 // The watcher's side.
 
 // watch waits for a peer to announce its stop, unless another goroutine does. It returns after any error,
-// and the next successful probe calls it again.
+// or once the node is quiet, and the next successful probe calls it again.
 func (n *Network) watch(ctx context.Context, to raftlog.NodeID) {
 	if !n.prober.setWatched(to, true) {
 		return
@@ -40,6 +40,10 @@ func (n *Network) watch(ctx context.Context, to raftlog.NodeID) {
 
 	var response []byte
 	for len(response) == 0 {
+		if n.Quiet.Quiet() {
+			return
+		}
+
 		var err error
 		if response, err = n.callWatch(ctx, to, watchTime+probeTimeout); err != nil {
 			return
