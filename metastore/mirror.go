@@ -15,12 +15,17 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/netaddr"
+	"github.com/stelelog/stele/internal/quiet"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 )
 
 const (
 	// mirrorWait is how long a member holds a non-member's poll for metadata if nothing changes.
 	mirrorWait = 2 * time.Second
+	// mirrorRest is the time between two polls of a quiet client. They do not wait for a change, so their number
+	// does not depend on how often the metadata changes.
+	mirrorRest = 2 * time.Minute
 	// mirrorPause is the least time between two polls for metadata. It merges bursts of changes.
 	mirrorPause = 20 * time.Millisecond
 	// mirrorMaxPause bounds the delay after failed requests.
@@ -38,7 +43,8 @@ var errMirror = raftlog.Refused(errors.New("metastore: this node is not a member
 // is newer than the catalog, which therefore always equals the state at some applied
 // index, and never goes back.
 type mirror struct {
-	s *Store
+	s    *Store
+	mode *quiet.Mode // of the client, or nil
 
 	mu struct {
 		sync.Mutex
@@ -47,6 +53,7 @@ type mirror struct {
 		term    raftlog.Term
 		leader  raftlog.ReplicaID
 		contact time.Time // of the last response from a member that knew the leader
+		resting bool      // the client is quiet, so an old contact is no sign of a failure
 		err     error     // of the last request
 	}
 
@@ -102,6 +109,9 @@ func newMirror(config Config) *mirror {
 	close(s.gate.open)
 
 	m := &mirror{s: s}
+	if holder, ok := config.Caller.(quiet.Holder); ok {
+		m.mode = holder.QuietMode()
+	}
 	m.reads.turn = make(chan struct{}, 1)
 	s.mirror = m
 	s.group.set(m)
@@ -148,20 +158,28 @@ func (m *mirror) follow() {
 	s := m.s
 	connected := true
 	advanced := true
-	for failures := 1; ; {
+	polling := quiet.LongPoll(s.lifetime)
+	for failures, rested := 1, false; ; {
 		m.mu.Lock()
-		q := mirrorRequest{term: m.mu.term, leader: m.mu.leader, linearizable: !advanced}
+		q := mirrorRequest{term: m.mu.term, leader: m.mu.leader, linearizable: !advanced || rested}
 		m.mu.Unlock()
-		if failures == 1 {
+
+		timeout := m.fetchTimeout(failures)
+		if rested {
+			timeout += s.config.ContactTimeout // a radio may first have to wake up
+		} else if failures == 1 {
 			q.wait = min(mirrorWait, s.config.ContactTimeout/3)
 		}
 
 		had := s.machine.applied().Index
-		index, err := m.poll(s.lifetime, q, q.wait+m.fetchTimeout(failures))
+		index, err := m.poll(polling, q, q.wait+timeout)
+		m.setResting(false)
 		advanced = index > had
 		failures++
 		if err == nil {
 			failures = 1
+		} else {
+			m.mode.Doubt()
 		}
 
 		hasLeader := m.Status().Leader != 0
@@ -178,7 +196,37 @@ func (m *mirror) follow() {
 		if clock.Sleep(s.lifetime, backoff.Nth(failures-1, mirrorPause, mirrorMaxPause), nil) != nil {
 			return
 		}
+		rested = failures == 1 && m.rest()
 	}
+}
+
+// rest waits for mirrorRest if the client is quiet, or until it wakes. It reports whether the client is still quiet.
+func (m *mirror) rest() bool {
+	if m.s.ClusterVersion() >= since.QuietClients {
+		m.mode.Allow()
+	}
+
+	woken := m.mode.Woken()
+	if !m.mode.Quiet() {
+		return false
+	}
+
+	m.setResting(true)
+	if clock.Sleep(m.s.lifetime, mirrorRest, woken) == nil && m.mode.Quiet() {
+		return true
+	}
+	m.setResting(false)
+	return false
+}
+
+// setResting begins or ends a rest. After one, the members have ContactTimeout to respond again.
+func (m *mirror) setResting(resting bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.mu.resting && !resting {
+		m.mu.contact = time.Now()
+	}
+	m.mu.resting = resting
 }
 
 // fetchTimeout returns the timeout of the nth consecutive attempt to fetch metadata. It grows,
@@ -421,7 +469,7 @@ func (m *mirror) Status() raftlog.Status {
 }
 
 func (m *mirror) leaderLocked() raftlog.ReplicaID {
-	if c := &m.s.config; time.Since(m.mu.contact) > c.ContactTimeout {
+	if c := &m.s.config; !m.mu.resting && time.Since(m.mu.contact) > c.ContactTimeout {
 		return 0
 	}
 	return m.mu.leader
