@@ -15,6 +15,7 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/quiet"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -42,7 +43,10 @@ type Remote struct {
 // Dial returns at once, and connects to a cluster as a client in the background, for as long as that takes. It connects
 // again after the cluster was restored or recovered. The caller must call Close.
 //
-// A cfg.Transport can be used only once. If that client fails, its mirrors therefore return the error. Prefer cfg.Dialer.
+// While its mirrors are idle, the connection goes quiet and costs a few megabytes a day. That needs cluster version 11.
+//
+// A cfg.Transport can be used only once. If that client fails, its mirrors therefore return the error. It also never goes
+// quiet. Prefer cfg.Dialer.
 func Dial(cfg stele.ClientConfig) *Remote {
 	// The caller may reuse these, or wipe the secret.
 	cfg.Addrs = slices.Clone(cfg.Addrs)
@@ -89,7 +93,7 @@ func (r *Remote) connect(cfg stele.ClientConfig) error {
 		defer cancel()
 	}
 
-	client, err := stele.Connect(ctx, cfg)
+	client, err := stele.Connect(quiet.Want(ctx), cfg)
 	if err != nil {
 		if cfg.Transport != nil {
 			_ = cfg.Transport.Close() // Connect may have closed it already
