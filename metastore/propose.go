@@ -336,6 +336,10 @@ func withCause(ctx context.Context, err error) error {
 
 // proposeLocal proposes to the local raft replica.
 func (s *Store) proposeLocal(ctx context.Context, data []byte) proposeResponse {
+	if response, skipped := s.skipRedundant(ctx, data); skipped {
+		return response
+	}
+
 	effect := rulesOf(data).effect
 	if effect == placesPartitions {
 		data = s.withAvoidance(ctx, data)
