@@ -130,12 +130,21 @@ func Open(ctx context.Context, node *stele.Node, name string, cfg Config) (*Stor
 	readOne := func(ctx context.Context, key string) (kvstate.Item, error) { return s.readOne(ctx, key, s.stale) }
 	s.gets = getbatch.New(readOne, s.readBatch)
 
-	if cfg.HistoryBytes != 0 {
+	if cfg.HistoryBytes != 0 && !(s.handle.MayBeFull() && s.hasHistoryBytes(ctx, cfg.HistoryBytes)) {
 		if _, err := s.propose(ctx, kvstate.Command{Type: kvstate.CommandConfigure, HistoryBytes: uint64(cfg.HistoryBytes)}); err != nil {
 			return nil, err
 		}
 	}
 	return s, nil
+}
+
+// hasHistoryBytes reports whether a linearizable read shows that the store has that setting, so that Open need not write.
+func (s *Store) hasHistoryBytes(ctx context.Context, bytes int64) bool {
+	if !s.handle.Supports(since.HistoryChecks) {
+		return false
+	}
+	r, err := s.query(ctx, kvstate.Request{Type: kvstate.RequestIsConfigured, After: uint64(bytes)}, false)
+	return err == nil && r.Status == kvstate.StatusOK
 }
 
 // Topic returns the name of the store's topic, for calls such as DeleteTopic and SetReplicas.

@@ -177,6 +177,8 @@ func (s *Scheduler) add(ctx context.Context, items []Item, ifAbsent bool) (bool,
 	switch {
 	case err != nil:
 		return false, err
+	case s.store.MayBeFull() && s.changesNothing(ctx, all, ifAbsent):
+		return false, nil
 	case put:
 		return s.propose(ctx, schedulestate.Put(all, uint64(max(now.Continued().UnixMilli(), 0)), ifAbsent))
 	}

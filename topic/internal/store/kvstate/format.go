@@ -189,6 +189,9 @@ const (
 	RequestGetMany RequestType = 5
 	// RequestListKeys is RequestList with empty values. It needs cluster version 9.
 	RequestListKeys RequestType = 6
+	// RequestIsConfigured has no items, and StatusConflict unless the store's HistoryBytes equals After. It needs
+	// cluster version 11.
+	RequestIsConfigured RequestType = 7
 )
 
 // A Request reads the keys in [First, End). An empty End is no bound.
@@ -228,7 +231,7 @@ func decodeRequest(b []byte) (Request, error) {
 	}
 
 	switch {
-	case r.Type < RequestRevision || r.Type > RequestListKeys:
+	case r.Type < RequestRevision || r.Type > RequestIsConfigured:
 		d.Failf("request %d", r.Type)
 	case r.Type == RequestGetMany:
 		for range d.CountMax(MaxOps, 1) {

@@ -53,3 +53,8 @@ func TestTheRequestForKeysKeepsItsBytes(t *testing.T) {
 	q := Request{Type: RequestListKeys, First: "a", End: "b", Limit: 3}
 	require.Equal(t, "\x01\x06\x01a\x01b\x03\x00\x00", string(q.Encode()))
 }
+
+func TestTheRequestForTheConfigurationKeepsItsBytes(t *testing.T) {
+	q := Request{Type: RequestIsConfigured, After: 1024}
+	require.Equal(t, "\x01\x07\x00\x00\x00\x80\x08\x00", string(q.Encode()))
+}

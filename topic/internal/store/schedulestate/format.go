@@ -1,6 +1,7 @@
 package schedulestate
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/binary"
 	"errors"
@@ -219,6 +220,12 @@ func (it *Item) body() []byte {
 		b = codec.AppendUvarints(codec.AppendBytes(b, it.Repeat), it.Last)
 	}
 	return b
+}
+
+// Redeclares reports whether it has the same rule, topic and record as the recurring item old.
+func (it *Item) Redeclares(old *Item) bool {
+	sameRecord := bytes.Equal(flat.Append(nil, &it.Record), flat.Append(nil, &old.Record))
+	return it.Repeat == old.Repeat && it.Topic.Incarnation == old.Topic.Incarnation && sameRecord
 }
 
 // readBody decodes a body, which is the rest of d's input.

@@ -3,11 +3,13 @@ package stores
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync/atomic"
 
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/since"
+	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/lineage"
@@ -76,6 +78,12 @@ func (r *Reference) CheapToRead() bool {
 
 	store, ok := c.store.Store.(Sizer)
 	return ok && store.Small()
+}
+
+// MayBeFull reports whether a member is known to have a full disk, so that a command may have to wait for space.
+func (r *Reference) MayBeFull() bool {
+	isFull := func(m metastore.Member) bool { return m.Liveness.Impairment == metastore.DiskFull }
+	return slices.ContainsFunc(r.handle.Load().service.env.Meta.Members(), isFull)
 }
 
 // Require is like [Handle.Require].
