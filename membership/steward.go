@@ -54,7 +54,7 @@ type StewardConfig struct {
 	// Every is the interval between reconciliation passes. Default 1 s.
 	Every time.Duration
 	// FlushEvery is the interval at which heartbeats are written to the log. Default 5 s. A sole
-	// member takes twelve times as long.
+	// member takes 720 times as long.
 	FlushEvery time.Duration
 }
 

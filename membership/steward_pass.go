@@ -64,10 +64,11 @@ func (s *Steward) flush(ctx context.Context) {
 	t.flushed(nodes, proposed)
 }
 
-// soleFlushFactor is how many times less often a sole member records its heartbeat.
-const soleFlushFactor = 12
+// soleFlushFactor is how many times less often a sole member records its heartbeat. By default that is
+// once an hour, which spares the flash card of a small device.
+const soleFlushFactor = 720
 
-// flushInterval returns the time between flushes. The heartbeat of a sole member is only displayed,
+// flushInterval returns the time between flushes. The heartbeat of a sole member decides nothing,
 // unless it changes the member's record or decides a joiner's claim to its name.
 func (s *Steward) flushInterval(members []metastore.Member, t *leaderState) time.Duration {
 	if len(members) != 1 || len(t.claims) > 0 || changesRecord(members[0], s.cfg.Newest) {

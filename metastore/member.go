@@ -32,7 +32,7 @@ func (s Stamp) Time() time.Time { return time.UnixMilli(int64(s)) }
 // before its first heartbeat.
 type Liveness struct {
 	// Stamp is the time of the last heartbeat, or of the admission. It increases with every
-	// heartbeat.
+	// heartbeat. A sole member records a heartbeat only once an hour.
 	Stamp Stamp
 	// Newest is the newest command type that the member last announced, or 0 if it has
 	// announced none.

@@ -30,6 +30,9 @@ const (
 	// without first trying to agree on a newer one. hashWait limits that try.
 	hashFresh = 10 * time.Second
 	hashWait  = 5 * time.Second
+	// soleHashFactor is how many times less often a sole member runs a periodic round. It has no other state
+	// to compare its own with, and each round costs two log entries.
+	soleHashFactor = 12
 )
 
 // StateHashOutcome is the result of one round of comparing the voters' state hashes.
@@ -108,7 +111,7 @@ func (h *hashes) rounds() {
 	timer := time.NewTimer(s.config.StateHashInterval)
 	defer timer.Stop()
 
-	for {
+	for alone := 0; ; { // the periods since this node has been the sole member
 		changed := s.leaderChange()
 		var due <-chan time.Time
 		if s.group.Status().Role == raftlog.RoleLeaderActive {
@@ -125,6 +128,11 @@ func (h *hashes) rounds() {
 			continue
 		case <-due:
 			h.begun()
+			if len(s.Members()) != 1 {
+				alone = 0
+			} else if alone++; alone%soleHashFactor != 1 {
+				continue
+			}
 		case <-h.want:
 			if !h.mayBegin() {
 				continue

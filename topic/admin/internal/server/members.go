@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/http"
 	"strconv"
+	"time"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/topic/admin/internal/api"
@@ -49,7 +50,15 @@ func (s *Server) members(ctx context.Context, in listIn) (a api.ClusterAnswer, e
 	if err != nil {
 		return a, err
 	}
-	return api.DescribeMembers(c, s.allTopics(), s.node.Decommissions()), nil
+	return heardNow(api.DescribeMembers(c, s.allTopics(), s.node.Decommissions())), nil
+}
+
+// heardNow corrects the heartbeat of a sole member that has just responded, because it records few.
+func heardNow(a api.ClusterAnswer) api.ClusterAnswer {
+	if len(a.Members) == 1 {
+		a.Members[0].Heard = time.Now().Truncate(time.Millisecond)
+	}
+	return a
 }
 
 // allTopics includes the internal topics, whose replicas the status page counts too.
@@ -66,6 +75,9 @@ func (s *Server) localMembers() api.ClusterAnswer {
 	}
 	a := api.DescribeMembers(known, s.allTopics(), s.node.Decommissions())
 	a.Local = st.Name
+	if len(a.Members) > 0 && a.Members[0].Name == st.Name {
+		return heardNow(a)
+	}
 	return a
 }
 
