@@ -403,7 +403,7 @@ func (m *Manager) startWorkers() {
 
 	m.running.Go(m.mover.Run)
 	m.running.Go(m.mover.Watch)
-	m.running.Go(m.time.Run)
+	m.running.Go(func() { m.time.Run(m.usesTime) })
 	m.running.Go(m.archiving.Run)
 	m.running.Go((&retention.Retainer{Env: m.env, Time: m.time, Partitions: m.retained, ErasureStep: m.erasureStep()}).Run)
 	if c.EraseWithin > 0 {

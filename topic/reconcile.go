@@ -316,6 +316,7 @@ func (rc *reconciler) open(a metastore.NodeAssignment, dir string) error {
 	}
 
 	rc.m.time.Await(rc.m.lifetime) // or the replica might stamp records with a wrong clock
+	rc.m.time.EndRestFor(rc.m.lifetime, *a.Topic)
 	part, err := partition.New(partition.Config{
 		Topic:           a.Topic.Name,
 		Partition:       a.Partition.Index,

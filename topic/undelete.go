@@ -130,6 +130,7 @@ func (d *deleter) retireTopic(ctx context.Context, t *metastore.Topic, grace tim
 	if err := d.cfg.Meta.MayRetire(grace); err != nil {
 		return request.Explain(ctx, err, "delete %q", name)
 	}
+	d.m.time.EndRest(ctx)
 	now, err := d.m.time.Fetch(ctx)
 	if err != nil {
 		return request.Explain(ctx, err, "delete %q", name)

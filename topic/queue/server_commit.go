@@ -338,6 +338,8 @@ func (c *committer) choose(r *request) error {
 
 // commit proposes batch as one command, and answers each of its requests.
 func (c *committer) commit(ctx context.Context, batch []*request) error {
+	c.env.Time.EndRest(ctx) // the command may create the node's first queue
+
 	command := queuestate.Command{
 		Format: c.format,
 		Now:    c.now(),

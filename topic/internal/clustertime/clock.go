@@ -43,6 +43,7 @@ type Clock struct {
 	current atomic.Pointer[anchor] // nil until the time is known
 	asked   atomic.Pointer[anchor] // on a client, the last result of ask
 	past    atomic.Pointer[cachedPast]
+	resting atomic.Bool   // the checkpoint may be older than pollEvery; see rest.go
 	tried   chan struct{} // closed when the time is known, or has not been for patience
 }
 
