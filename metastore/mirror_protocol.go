@@ -218,6 +218,12 @@ func (s *Store) ServeMirror(ctx context.Context, request []byte, f MirrorFilter)
 		return nil, raftlog.Retry(raftlog.ErrDiskStalled)
 	}
 
+	// A mirror is ahead of a sole member that was started on an older copy of its disk. Such a member
+	// writes next to nothing by itself, so the wait below would last for hours.
+	if q.since > s.machine.applied().Index && len(s.Members()) == 1 {
+		_, _ = s.propose(ctx, noop{}) // the mirror repeats its request until the log has caught up
+	}
+
 	if q.linearizable {
 		err = s.Barrier(ctx)
 	}
