@@ -1,12 +1,8 @@
 package stele_test
 
 import (
-	"context"
-	"net"
 	"strings"
-	"syscall"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -53,70 +49,4 @@ func TestANodeWithoutItsPeersFoundsNoCluster(t *testing.T) {
 		node.Abort()
 		require.NoError(t, tryOpen(t, networked(stele.Config{FS: disk, Name: "a"})), "a node that has run alone goes on")
 	})
-}
-
-// soleMember returns the Config of a node that lists only itself, at an address on which it does not listen.
-func soleMember(network *pipenet.Network, listen, listed string) stele.Config {
-	return stele.Config{
-		Dir:            "data",
-		FS:             simfs.New(1),
-		DiskReserve:    -1,
-		Name:           "a",
-		InitialMembers: []stele.Peer{{Name: "a", Addr: listed}},
-		Listener:       network.Listen(listen),
-		Dialer:         network.Dial,
-	}
-}
-
-// awaitReady opens a node, and waits for a while until it is ready.
-func awaitReady(t *testing.T, cfg stele.Config, limit time.Duration) (*stele.Node, error) {
-	node, err := stele.Open(t.Context(), cfg)
-	require.NoError(t, err)
-	t.Cleanup(node.Abort)
-
-	ctx, cancel := context.WithTimeout(t.Context(), limit)
-	defer cancel()
-	return node, node.WaitReady(ctx)
-}
-
-func TestASoleInitialMemberNeedNotReachItsOwnAddress(t *testing.T) {
-	for name, dial := range map[string]func(context.Context) error{
-		"refused": func(context.Context) error { return syscall.ECONNREFUSED },
-		"no name": func(context.Context) error { return &net.DNSError{Err: "no such host", IsNotFound: true} },
-		"dropped": func(ctx context.Context) error {
-			<-ctx.Done()
-			return ctx.Err()
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			virtual.Test(t, func(t *testing.T) {
-				var network pipenet.Network
-				cfg := soleMember(&network, "private:1", "public:1")
-				cfg.Dialer = func(ctx context.Context, _, _ string) (net.Conn, error) { return nil, dial(ctx) }
-
-				node, err := awaitReady(t, cfg, 4*time.Second)
-				require.NoError(t, err)
-				_, err = node.CreateTopic(t.Context(), "t", stele.TopicConfig{})
-				require.NoError(t, err)
-			})
-		})
-	}
-}
-
-func TestASoleInitialMemberFoundsNoClusterIfAnotherNodeHasItsAddress(t *testing.T) {
-	for name, cluster := range map[string]string{"a copy of its Config": "", "another cluster": "other"} {
-		t.Run(name, func(t *testing.T) {
-			virtual.Test(t, func(t *testing.T) {
-				var network pipenet.Network
-				first := soleMember(&network, "a:1", "a:1")
-				first.Cluster = cluster
-				_, err := awaitReady(t, first, time.Second)
-				require.NoError(t, err)
-
-				second, err := awaitReady(t, soleMember(&network, "b:1", "a:1"), 30*time.Second)
-				require.Error(t, err)
-				require.Zero(t, second.Status().ClusterID)
-			})
-		})
-	}
 }

@@ -9,11 +9,8 @@ import (
 	"net"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"syscall"
 	"time"
-
-	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/internal/netaddr"
@@ -25,7 +22,6 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/transport"
 )
 
 // BootstrapOptions configures [Node.Bootstrap]. The zero value is valid.
@@ -93,8 +89,6 @@ func (n *Node) newGenesis(nonce raftlog.Nonce, state membership.State) *membersh
 	var caller membership.Caller = n.net
 	if n.single {
 		caller = localGenesis{n}
-	} else if len(n.cfg.InitialMembers) == 1 {
-		caller = &soleGenesis{node: n}
 	}
 
 	return membership.NewGenesis(membership.GenesisConfig{
@@ -119,32 +113,6 @@ type localGenesis struct{ node *Node }
 
 func (g localGenesis) CallAddr(ctx context.Context, _, _ string, req []byte) ([]byte, error) {
 	return g.node.genesis.HandleCall(ctx, req)
-}
-
-// soleGenesis delivers the bootstrap requests of a node that lists only itself. They go to its address first,
-// because another node that responds there shows that this one would found a second cluster. If none does, they
-// go to the node itself: it may be behind a NAT, or its DNS name may not exist yet.
-type soleGenesis struct {
-	node      *Node
-	unreached atomic.Bool // later requests need not wait for the timeout again
-}
-
-func (g *soleGenesis) CallAddr(ctx context.Context, addr, method string, req []byte) ([]byte, error) {
-	n := g.node
-	if addr != n.cfg.InitialMembers[0].Addr {
-		return n.net.CallAddr(ctx, addr, method, req)
-	}
-
-	if !g.unreached.Load() {
-		response, err := n.net.CallAddr(ctx, addr, method, req)
-		responded := err == nil || peers.Refused(err) || errors.As(err, new(*transport.RemoteError))
-		if responded || n.ctx.Err() != nil {
-			return response, err
-		}
-		g.unreached.Store(true)
-		n.log.Info("this node cannot reach its own address; nodes that join must be able to", zap.String("addr", addr), zap.Error(err))
-	}
-	return n.genesis.HandleCall(ctx, req)
 }
 
 // saveGenesis durably stores the bootstrap state in the IDENTITY file.
