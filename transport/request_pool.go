@@ -11,14 +11,15 @@ import (
 // for each other. Responses are not counted, so clients that read slowly cannot keep out those that write.
 //
 // The pool has one part for each class of request. A request may use the part of its own class and those of the classes
-// before it. Slow uploads thus cannot keep out fast ones, and huge records cannot keep out ordinary batches.
+// before it. So the requests that hold the most space for the longest cannot keep out the others.
 
 type requestClass int
 
+// A request is slow if it needs more than slowArrival to arrive, and huge if it has more than maxOrdinaryRequest bytes.
 const (
-	slowRequest     requestClass = iota // needs more than slowArrival to arrive
-	hugeRequest                         // has more than maxOrdinaryRequest bytes
-	ordinaryRequest                     // is neither
+	slowAndHuge requestClass = iota
+	slowOrHuge
+	ordinaryRequest
 	numRequestClasses
 )
 
@@ -30,11 +31,14 @@ const (
 
 // classifyRequest returns the class of a request of size bytes, of which each is expected to take perByte to arrive.
 func classifyRequest(size int, perByte time.Duration) requestClass {
+	slow := perByte > slowArrival/time.Duration(size)
+	huge := size > maxOrdinaryRequest
+
 	switch {
-	case perByte > slowArrival/time.Duration(size):
-		return slowRequest
-	case size > maxOrdinaryRequest:
-		return hugeRequest
+	case slow && huge:
+		return slowAndHuge
+	case slow || huge:
+		return slowOrHuge
 	}
 	return ordinaryRequest
 }
@@ -71,8 +75,8 @@ type reservation struct {
 // user's limit always fits in the first part.
 func (p *requestPool) init(cfg *TCPConfig) {
 	common := max(2*min(cfg.QueueBytes.Calls, 256<<20), cfg.UserLimits.Bytes)
-	p.parts[slowRequest].limit = common
-	p.parts[hugeRequest].limit = common / 2
+	p.parts[slowAndHuge].limit = common
+	p.parts[slowOrHuge].limit = common / 2
 	p.parts[ordinaryRequest].limit = common / 2
 }
 

@@ -227,7 +227,24 @@ func TestSlowUploadsAllSucceedAndDoNotDelayOtherClients(t *testing.T) {
 			uploader, _ := m.connect(megabits(1))
 			m.calls.Go(func() { assert.NoError(m, m.call(uploader, "write", batchBytes)) })
 		}
+		m.checkBystander(10, batchBytes)
+		m.calls.Wait()
+	})
+}
+
+func TestHugeSlowUploadsDoNotDelayOtherClients(t *testing.T) {
+	withPool(t, func(m *pooled) {
+		for range 4 {
+			uploader, _ := m.connect(megabits(4))
+			m.calls.Go(func() { assert.NoError(m, m.call(uploader, "write", hugeBytes)) })
+		}
+		time.Sleep(time.Second)
 		m.checkBystander(10, batchBytes, hugeBytes)
+
+		slow, _ := m.connect(megabits(1))
+		began := time.Now()
+		require.NoError(m, m.call(slow, "write", batchBytes))
+		require.Less(m, time.Since(began), 8*time.Second, "its link needs 7.4 s")
 		m.calls.Wait()
 	})
 }
