@@ -131,6 +131,8 @@ func classify(err error) (byte, []uint64) {
 		return codeConflict, []uint64{uint64(conflict.Expected), uint64(conflict.Next)}
 	case errors.As(err, &diskFull):
 		return codeDiskFull, []uint64{uint64(diskFull.Left), uint64(diskFull.Reserve)}
+	case errors.Is(err, raftlog.ErrOverloaded): // raft's own refusal, as well as that of a partition
+		return codeOverloaded, nil
 	}
 
 	for code := codeIncarnation; code <= codeTrimmed; code++ {
