@@ -47,7 +47,16 @@ func TestALargeCallOutlastsThePausesAfterLosses(t *testing.T) {
 			t.Run(fmt.Sprint(name, "/queue of ", queue), func(t *testing.T) {
 				onCluster(t, client, func(c *cluster) {
 					c.findLeader()
-					c.crossesOnce(pausing(queue), size, prepare(c))
+					call := prepare(c)
+					link := pausing(queue)
+					c.crossesOnce(link, size, func() {
+						// Real TCP loses a packet again only while the queue is full, so a pause does not outlast the transfer.
+						lossless := link
+						lossless.LoseEvery = 0
+						transfer := 8 * size * time.Second / time.Duration(link.BitsPerSecond)
+						time.AfterFunc(transfer-link.LossPause-queue, func() { c.network.SetLink(client, lossless) })
+						call()
+					})
 				})
 			})
 		}
