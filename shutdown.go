@@ -371,7 +371,10 @@ func (n *Node) Close(ctx context.Context) error {
 	defer cancel()
 
 	n.orderly.Store(true)
-	n.beginShutdown(closing, func(p *parts) error { return p.host.Close(closing) })
+	n.beginShutdown(closing, func(p *parts) error {
+		p.topics.Internals().Env().Time.EndRest(closing) // or the idle time would count as an outage
+		return p.host.Close(closing)
+	})
 	if err := n.guard.Wait(ctx, n.closed); err != nil {
 		return raftlog.Retry(fmt.Errorf("stele: the node is still closing: %w", err))
 	}

@@ -15,10 +15,11 @@ import (
 // it saves the line only every restFor, while all of this holds:
 //
 //   - Nothing measures a duration. With a clock that is behind after a restart, the time since the checkpoint is lost.
-//   - Nothing has been written since the checkpoint, so that no append time is ahead of the time that resumes.
+//   - Nothing has been written since the checkpoint, so that append times are at most a tick ahead of the time that resumes.
 //   - The line has not been corrected, and waits neither for downtime to count nor for the clock to be set.
 //
-// A rest thus has the effect of a longer outage, on a node that has no use for the length of an outage.
+// Close ends a rest. Before a power loss, it has the effect of a longer outage,
+// on a node that has no use for the length of an outage.
 const restFor = time.Hour
 
 // A mark stands for all that the node has written, apart from settings and heartbeats. Any other write changes it.

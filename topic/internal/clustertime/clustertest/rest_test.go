@@ -168,3 +168,27 @@ func TestAJoinerCannotTakeTheNameOfARestingMember(t *testing.T) {
 		require.Len(c.T, c.Node(0).Members(), 1)
 	})
 }
+
+func TestACleanStopEndsARest(t *testing.T) {
+	testcluster.Run(t, testcluster.Options{Nodes: 1}, func(c *testcluster.Cluster) {
+		c.StartAll()
+		feature.On(c.T, c.Node(0)).Create("t", stele.TopicConfig{})
+		c.Sleep(10 * time.Minute)
+
+		stopped := time.Now()
+		c.Close(0)
+		c.SetClock(0, -year)
+		c.StartAll()
+
+		s := feature.On(c.T, c.Node(0))
+		s.Write("t", 0, stele.Record{})
+		r, err := c.Node(0).NewTopicReader(s.Ctx, stele.TopicReaderConfig{Topics: []string{"t"}, StopAtEnd: true})
+		require.NoError(c.T, err)
+		defer r.Close()
+
+		for _, err := range r.Records(s.Ctx) {
+			require.NoError(c.T, err)
+		}
+		require.WithinDuration(c.T, stopped, r.AppendTime(), 10*time.Second)
+	})
+}
