@@ -26,16 +26,16 @@ const (
 )
 
 const (
-	// ownFunctionFor is how long a function that has consulted no rules about a user is not asked again. It may be costly, and
-	// a client asks for metadata every few seconds.
-	ownFunctionFor = time.Minute
+	// seesAllFor is how long Authorize is not asked again about a user who sees everything. That is the ordinary client, which
+	// asks for metadata every few seconds, and the function may be costly or log each denial.
+	seesAllFor = time.Minute
 	// topicsPerRun is how many topics share a goroutine, and the patience for one call of Authorize.
 	topicsPerRun = 32
 )
 
 // sights remembers the sights of users. The zero value is empty. It is safe for concurrent use.
 type sights struct {
-	narrowed atomic.Bool // some user has had less than SeesAll
+	narrowed atomic.Bool // some user has had SeesOwn
 
 	mu     sync.Mutex
 	byUser map[string]knownSight
@@ -53,8 +53,12 @@ func (s *sights) get(user string) (Sight, bool) {
 	return known.Sight, time.Now().Before(known.until)
 }
 
-func (s *sights) put(user string, known knownSight) {
-	if known.Sight != SeesAll {
+func (s *sights) put(user string, sight Sight, asked time.Time) {
+	known := knownSight{sight, asked.Add(remembered)}
+	switch sight {
+	case SeesAll:
+		known.until = asked.Add(seesAllFor)
+	case SeesOwn:
 		s.narrowed.Store(true)
 	}
 
@@ -77,47 +81,44 @@ func (g *Gate) Sight(ctx context.Context, user string, meta *metastore.Store) (S
 	}
 
 	began := time.Now()
-	var q inquiry.Inquiry
-	describes, err := g.ask(inquiry.With(ctx, &q), describeCluster(user))
+	sight, err := g.askSight(ctx, user, meta)
 	if err != nil {
-		// A faulty function must reveal nothing. Where nothing is hidden, it need not cut clients off from the metadata.
-		if q.Consulted.Load() || g.sights.narrowed.Load() || ctx.Err() != nil {
-			return SeesNothing, undecided(err)
-		}
-		return SeesAll, nil
+		return SeesNothing, undecided(err)
 	}
-
-	known := knownSight{SeesAll, began.Add(remembered)}
-	switch {
-	case !q.Consulted.Load():
-		known.until = began.Add(ownFunctionFor)
-	case describes:
-	case q.Mirrors.Load():
-		known.Sight = SeesOwn
-	case !q.Listed.Load():
-		if known.Sight, err = g.sightWithoutRule(ctx, user, meta); err != nil {
-			return SeesNothing, err
-		}
-	}
-
-	g.sights.put(user, known)
-	return known.Sight, nil
+	g.sights.put(user, sight, began)
+	return sight, nil
 }
 
-// sightWithoutRule allows for a function that grants more than the rules that it consults.
-func (g *Gate) sightWithoutRule(ctx context.Context, user string, meta *metastore.Store) (Sight, error) {
-	var topics []*metastore.Topic
-	for _, t := range meta.Topics() {
-		if !t.IsSystem() {
-			topics = append(topics, &t)
-		}
+func (g *Gate) askSight(ctx context.Context, user string, meta *metastore.Store) (Sight, error) {
+	var q inquiry.Inquiry
+	sees, err := g.ask(inquiry.With(ctx, &q), describeCluster(user))
+	switch {
+	case ctx.Err() != nil:
+		return SeesNothing, ctx.Err()
+	case err == nil && (sees || !q.Consulted.Load()):
+		return SeesAll, nil
+	case q.Mirrors.Load():
+		return SeesOwn, err
+	case q.Listed.Load(): // the answer cannot matter
+		return SeesAll, nil
+	case err == nil:
+		sees, err = g.seesAnyTopic(ctx, user, meta)
 	}
 
-	visible, err := g.Visible(ctx, user, meta, topics)
-	if len(visible) == 0 {
-		return SeesNothing, err
+	// A faulty function must reveal nothing. Where nothing is hidden, it need not cut clients off from the metadata.
+	if sees || (err != nil && ctx.Err() == nil && !g.sights.narrowed.Load()) {
+		return SeesAll, nil
 	}
-	return SeesAll, nil
+	return SeesNothing, err
+}
+
+// seesAnyTopic allows for a function that grants more than the rules that it consults.
+func (g *Gate) seesAnyTopic(ctx context.Context, user string, meta *metastore.Store) (bool, error) {
+	return g.run(ctx, user, func(ctx context.Context) bool {
+		return slices.ContainsFunc(meta.Topics(), func(t metastore.Topic) bool {
+			return ctx.Err() == nil && !t.IsSystem() && g.sees(ctx, user, meta, &t)
+		})
+	})
 }
 
 // Visible returns those of some topics that a user with SeesOwn gets. An error has the outcome Retry.

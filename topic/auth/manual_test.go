@@ -48,6 +48,7 @@ func manualsRights(t *testing.T) map[string][]right {
 
 func rulesOf(rights []right) string {
 	var text strings.Builder
+	fmt.Fprintln(&text, "worker topic:unrelated describe") // a user without any rule cannot even connect
 	for _, r := range rights {
 		fmt.Fprintln(&text, "worker", r.name, r.operation)
 	}

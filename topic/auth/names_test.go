@@ -4,12 +4,14 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/internal/testkit/virtual"
@@ -155,6 +157,43 @@ func TestAFaultyFunctionRevealsNoTopic(t *testing.T) {
 	})
 }
 
+func TestAFunctionMayFallBackOnASlowLookup(t *testing.T) {
+	for name, c := range map[string]struct {
+		rules  string
+		lookup time.Duration
+	}{
+		"the user has no rule":          {"other * all", 20 * time.Millisecond},
+		"its rule spares it the lookup": {"worker zulu write", time.Hour},
+	} {
+		t.Run(name, func(t *testing.T) {
+			virtual.Test(t, func(t *testing.T) {
+				cluster := start(t, setup{}, 1)
+				for i := range 30 {
+					cluster.Create(fmt.Sprint("topic-", i), stele.TopicConfig{})
+				}
+				cluster.Create("zulu", stele.TopicConfig{})
+
+				rules := must(auth.ParseRules(c.rules))
+				var lookups atomic.Int64
+				cluster.authorize(func(ctx context.Context, a auth.Access) bool {
+					if rules.Authorize(ctx, a) {
+						return true
+					}
+					lookups.Add(1)
+					return clock.Sleep(ctx, c.lookup, nil) == nil && a.Topic == "zulu"
+				})
+
+				n := cluster.connect(cluster.config("worker"))
+				cluster.OK(must(n.NewProducer(stele.ProducerConfig{})).Produce(cluster.Ctx, "zulu", record))
+
+				before := lookups.Load()
+				time.Sleep(50 * time.Second)
+				require.Equal(t, before, lookups.Load(), "an idle client causes a question once a minute")
+			})
+		})
+	}
+}
+
 func TestAUserWithoutARuleIsRefusedAtOnce(t *testing.T) {
 	eachSetup(t, 2, func(c *cluster) {
 		c.Create("payroll", stele.TopicConfig{})
@@ -186,7 +225,7 @@ func TestAClientOutlastsTheLossOfItsRules(t *testing.T) {
 		n := c.connect(c.config("worker"))
 
 		c.rules("")
-		time.Sleep(5 * time.Second) // for the poll that was waiting
+		time.Sleep(time.Minute + 5*time.Second) // until the member asks again, and for the poll that was waiting
 		c.Create("in-2", stele.TopicConfig{})
 		time.Sleep(time.Minute)
 		require.Equal(t, []string{"in"}, known(n))

@@ -16,7 +16,8 @@ import (
 // is safe for concurrent use.
 type Rules struct {
 	byUser   map[string][]rule
-	byPrefix []prefixRules // the empty prefix has those for all users
+	byPrefix []prefixRules   // the empty prefix has those for all users
+	locked   map[string]bool // the users of the lines with "none"
 	mistakes []*RuleError
 }
 
@@ -67,6 +68,7 @@ func (e *RuleError) Unwrap() error { return raftlog.ErrRefused }
 //	billing     billing.*            all
 //	*           public.*             view
 //	shop-*      sales                mirror
+//	shop-13     *                    none
 //	archiver    *                    backup
 //	ops,token   *                    all,manage
 //
@@ -82,9 +84,14 @@ func (e *RuleError) Unwrap() error { return raftlog.ErrRefused }
 // "mirror" lets a user push to a topic with package mirror, under the user's own name only. The clients
 // of a user with such a rule see only the topics that the user has a right to.
 //
+// "none" takes all rights from a user, whatever the other lines say. It needs the user's whole name, and the name *.
+//
 // A rule that is well-formed but can match nothing is accepted, and listed by [Rules.Mistakes].
 func ParseRules(text string) (*Rules, error) {
-	r := &Rules{byUser: map[string][]rule{}}
+	r := &Rules{
+		byUser: map[string][]rule{},
+		locked: map[string]bool{},
+	}
 	for i, line := range strings.Split(text, "\n") {
 		fields := strings.Fields(line)
 		if at := slices.IndexFunc(fields, func(f string) bool { return f[0] == '#' }); at >= 0 {
@@ -106,6 +113,10 @@ func (r *Rules) add(line int, fields []string) *RuleError {
 		return &RuleError{Value: strings.Join(fields, " "), Allowed: "three fields: users, names and operations"}
 	}
 
+	if fields[2] == "none" {
+		return r.lock(line, fields[0], fields[1])
+	}
+
 	var operations []Operation
 	var rules []rule
 	for op := range strings.SplitSeq(fields[2], ",") {
@@ -124,7 +135,7 @@ func (r *Rules) add(line int, fields []string) *RuleError {
 		case op == Manage || op == view || op == mirror || slices.Contains(dataOperations, op):
 			operations = append(operations, op)
 		default:
-			return &RuleError{Value: string(op), Allowed: "describe, view, read, write, mirror, create, alter, delete, all, backup or manage"}
+			return &RuleError{Value: string(op), Allowed: "describe, view, read, write, mirror, create, alter, delete, all, backup or manage; or none alone"}
 		}
 	}
 
@@ -157,6 +168,22 @@ func (r *Rules) add(line int, fields []string) *RuleError {
 		} else {
 			r.byUser[user] = append(r.byUser[user], rules...)
 		}
+	}
+	return nil
+}
+
+// lock adds a line with the operation "none".
+func (r *Rules) lock(line int, users, names string) *RuleError {
+	if names != "*" {
+		return &RuleError{Value: names, Allowed: "* with none, which takes all rights from a user"}
+	}
+
+	for user := range strings.SplitSeq(users, ",") {
+		if user == "" || strings.Contains(user, "*") {
+			return &RuleError{Value: users, Allowed: "the whole names of users with none"}
+		}
+		r.note(line, user, userMistake(user))
+		r.locked[user] = true
 	}
 	return nil
 }
@@ -215,7 +242,7 @@ func (r *Rules) Line(a Access) int {
 // of yields the rules for a user, first those that have its whole name.
 func (r *Rules) of(user string) iter.Seq[rule] {
 	return func(yield func(rule) bool) {
-		if r == nil {
+		if r == nil || r.locked[user] {
 			return
 		}
 

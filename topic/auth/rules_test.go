@@ -152,3 +152,16 @@ func TestMistakes(t *testing.T) {
 	require.NoError(t, err)
 	require.Empty(t, rules.Mistakes())
 }
+
+func TestNoneTakesAllRightsFromAUser(t *testing.T) {
+	rules, err := auth.ParseRules("shop-13 * none\nshop-*,shop-13 sales write")
+	require.NoError(t, err)
+	for user, want := range map[string]bool{"shop-1": true, "shop-13": false, "shop-130": true} {
+		require.Equal(t, want, rules.Authorize(t.Context(), auth.Access{User: user, Operation: auth.Write, Topic: "sales"}), user)
+	}
+
+	for _, line := range []string{"shop-13 sales none", "shop-* * none", "shop-13 * none,read"} {
+		_, err := auth.ParseRules(line)
+		require.ErrorAs(t, err, new(*auth.RuleError), line)
+	}
+}
