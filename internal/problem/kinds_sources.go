@@ -9,10 +9,10 @@ var MirrorSourcesStopped = &Kind{
 	Title: "Some sources of topic {topic} have stopped copying",
 	Advice: "`stele mirror list -topic {topic}` shows each source's reason and detail. " +
 		"For `diverged`, the source's disk is an older copy, such as an image that had once been started, or a clone runs under its name. " +
-		"Give a clone its own name first. Then run `stele mirror forget -topic {topic} -source SOURCE`. " +
-		"The running source is copied again from its start, so the records in the image repeat. " +
-		"For `lost_keys` and `missed_delete`, delete this topic and create it again, and the mirrors fill it. " +
-		"Or forget the source, with `-id` if its detail names an id, which leaves the extra keys in place. " +
+		"Give a clone its own name, which is enough. Otherwise run `stele mirror forget -topic {topic} -source SOURCE`. " +
+		"All partitions of the running source are then copied again from their start, so the records that had arrived repeat. " +
+		"For `lost_keys` and `missed_delete`, forget the source, with `-id` if its detail names an id. That leaves the extra keys in place. " +
+		"If no other source has fed this topic, you can remove those too by deleting the topic and creating it again. " +
 		"For any other reason, fix the cause in the detail, and the source continues by itself. " +
 		"A source that has been silent for two hours no longer counts.",
 }

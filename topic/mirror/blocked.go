@@ -21,7 +21,7 @@ var errNotTaken = errors.New("the destination takes no records")
 // A recordError says why the destination does not take a record.
 type recordError struct {
 	offset storage.Offset
-	record record.Record // with the mirror's headers; it owns its bytes
+	record record.Record // as it was checked; it owns its bytes
 	err    error
 }
 
@@ -82,7 +82,10 @@ func (s *stream) stillRefused(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	refusal := s.to.env.Admit.Check(ctx, &destination, kept.record)
+	refusal := kept.err
+	if !errors.Is(refusal, errCircle) { // no setting ends that
+		refusal = s.to.env.Admit.Check(ctx, &destination, kept.record)
+	}
 	if refusal == nil {
 		s.dropRefused()
 		return nil

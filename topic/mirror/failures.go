@@ -18,8 +18,6 @@ import (
 const (
 	firstPause     = 50 * time.Millisecond
 	maxOutagePause = 5 * time.Second
-	// maxRefusedPause is for a connection that the other cluster refuses.
-	maxRefusedPause = 30 * time.Second
 
 	// Each attempt of a blocked mirror costs traffic, and the cause may last for days. So it pauses for a share of the
 	// time that it has been blocked, up to maxBlockedPause.
@@ -40,9 +38,24 @@ func isBlocked(err error) bool {
 	return errors.Is(err, errNotTaken) || kindOf(err) != problem.MirrorStalled
 }
 
-// pauseLimit returns the longest pause of a mirror that has been blocked for some time.
-func pauseLimit(blocked time.Duration) time.Duration {
-	return min(max(blocked/blockedShare, maxOutagePause), maxBlockedPause)
+// pauses spaces the attempts of one loop. The zero value is ready to use.
+type pauses struct {
+	last    time.Duration
+	blocked time.Time // since when all failures have been blocked ones, or zero
+}
+
+// after returns the pause after a failure.
+func (p *pauses) after(err error, now time.Time) time.Duration {
+	limit := maxOutagePause
+	if isBlocked(err) {
+		p.blocked = cmp.Or(p.blocked, now)
+		limit = min(max(now.Sub(p.blocked)/blockedShare, maxOutagePause), maxBlockedPause)
+	} else {
+		p.blocked = time.Time{}
+	}
+
+	p.last = backoff.Next(p.last, firstPause, limit)
+	return p.last
 }
 
 // kindOf returns the problem that an error amounts to if it lasts.
@@ -52,27 +65,20 @@ func kindOf(err error) *problem.Kind {
 	switch {
 	case errors.Is(err, stele.ErrClosed): // a client has ended, and the next one takes over
 		return problem.MirrorStalled
+	case errors.Is(err, errCircle):
+		return problem.MirrorCircle
 	case refusedRecord:
 		return problem.MirrorRecordRefused
 	case errors.Is(err, errDiverged):
 		return problem.MirrorDiverged
 	case errors.Is(err, errLostKeys):
 		return problem.MirrorLostKeys
-	case errors.Is(err, errCircle):
-		return problem.MirrorCircle
 	case errors.Is(err, stele.ErrMissedDelete):
 		return problem.MirrorMissedDelete
 	case tooOld, stele.OutcomeOf(err) == stele.OutcomeRefused:
 		return problem.MirrorRefused
 	}
 	return problem.MirrorStalled
-}
-
-func longestPause(err error) time.Duration {
-	if kindOf(err) == problem.MirrorStalled {
-		return maxOutagePause
-	}
-	return maxRefusedPause
 }
 
 // failures follows the failed attempts of one loop since its last progress. It is not safe for concurrent use.
@@ -82,8 +88,7 @@ type failures struct {
 	log     *zap.Logger
 
 	began    time.Time // of the first failure, or zero
-	blocked  time.Time // since when all failures have been blocked ones, or zero
-	pause    time.Duration
+	pauses   pauses
 	trackers map[*problem.Kind]*problem.Tracker
 }
 
@@ -116,16 +121,7 @@ func (f *failures) pauseAfter(ctx context.Context, err error) {
 
 	now := time.Now()
 	f.began = cmp.Or(f.began, now)
-	limit := maxOutagePause
-	if isBlocked(err) {
-		f.blocked = cmp.Or(f.blocked, now)
-		limit = pauseLimit(now.Sub(f.blocked))
-	} else {
-		f.blocked = time.Time{}
-	}
-
-	f.pause = backoff.Next(f.pause, firstPause, limit)
-	_ = clock.Sleep(ctx, f.pause, nil)
+	_ = clock.Sleep(ctx, f.pauses.after(err, now), nil)
 }
 
 func (f *failures) logFirst(kind *problem.Kind, err error) {
@@ -140,8 +136,7 @@ func (f *failures) logFirst(kind *problem.Kind, err error) {
 func (f *failures) end() {
 	f.endAllBut(nil)
 	f.began = time.Time{}
-	f.blocked = time.Time{}
-	f.pause = 0
+	f.pauses = pauses{}
 }
 
 func (f *failures) endAllBut(keep *problem.Kind) {

@@ -43,8 +43,8 @@ type Config struct {
 	// Name identifies the source at the destination, and follows the rules for the name of a topic. The default is the name
 	// of the source's cluster. Give each device its own name, and keep it: under another name, everything is copied again.
 	Name string
-	// DeleteDelivered makes Push delete the source's records about a minute after the destination has them, whether or
-	// not a consumer group or another mirror has read them. It waits for queues, child topics and backups. The user of the
+	// DeleteDelivered makes Push delete the source's records within a minute once the destination has them, whether or
+	// not a consumer group or another mirror has read them. It waits for queues, child topics and the archive. The user of the
 	// source needs the right to delete records. A destination that is later restored from a backup cannot get those
 	// records again. Pull and a compacted source refuse it.
 	DeleteDelivered bool

@@ -144,7 +144,7 @@ func (p *packer) isFull(size int) bool {
 // add adds a record, after which the source continues at next.
 func (p *packer) add(ctx context.Context, r record.Record, next ext.Position) error {
 	if cameFrom(&r, p.to) {
-		return p.leaveOutReturning(next)
+		return p.leaveOutReturning(r, next)
 	}
 	p.headers = append(p.headers[:0], r.Headers...)
 
@@ -186,12 +186,12 @@ func (p *packer) add(ctx context.Context, r record.Record, next ext.Position) er
 }
 
 // leaveOutReturning handles a record that came from the destination, after which the source continues at next.
-func (p *packer) leaveOutReturning(next ext.Position) error {
+func (p *packer) leaveOutReturning(r record.Record, next ext.Position) error {
 	s := p.s
 
 	// The clones of a disk image have the same topic, so a device could not tell its own records from those of another.
 	if s.direction == pull {
-		return fmt.Errorf("the record at offset %d: %w", next.Offset-1, errCircle)
+		return newRecordError(next.Offset-1, r, errCircle)
 	}
 
 	s.warnedOfCircle.Do(func() {

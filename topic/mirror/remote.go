@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/quiet"
@@ -69,7 +68,7 @@ func (r *Remote) Close() {
 }
 
 func (r *Remote) keepConnected(cfg stele.ClientConfig) {
-	var pause time.Duration
+	var pauses pauses
 	for r.lifetime.Err() == nil {
 		err := r.connect(cfg)
 		if _, invalid := errors.AsType[*stele.ConfigError](err); invalid || cfg.Transport != nil {
@@ -78,8 +77,7 @@ func (r *Remote) keepConnected(cfg stele.ClientConfig) {
 		}
 		r.publish(nil, err)
 
-		pause = backoff.Next(pause, firstPause, longestPause(err))
-		_ = clock.Sleep(r.lifetime, pause, nil)
+		_ = clock.Sleep(r.lifetime, pauses.after(err, time.Now()), nil)
 	}
 }
 

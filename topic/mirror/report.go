@@ -34,7 +34,7 @@ var reasons = map[*problem.Kind]mirrorstate.Reason{
 // noteProgress notes that the stream has copied records, or has none to copy.
 func (s *stream) noteProgress() {
 	s.failures.end()
-	s.report.Store(&mirrorstate.Report{DivergedAt: s.divergedAt})
+	s.report.Store(&mirrorstate.Report{DivergedAt: s.divergedAt, Reopened: s.reopened})
 }
 
 // noteStop prepares the report of a failed attempt.
@@ -46,7 +46,12 @@ func (s *stream) noteStop(err error) {
 	if !s.placed || (reason == mirrorstate.Stalled && brief) {
 		return
 	}
-	s.report.Store(&mirrorstate.Report{Reason: reason, Detail: err.Error(), DivergedAt: s.divergedAt})
+	s.report.Store(&mirrorstate.Report{
+		Reason:     reason,
+		Detail:     err.Error(),
+		DivergedAt: s.divergedAt,
+		Reopened:   s.reopened,
+	})
 }
 
 // A sentReport is the last report about a stream that has arrived. The zero value stands for none.
@@ -58,7 +63,7 @@ type sentReport struct {
 // isOutdated reports whether the destination should get a newer report.
 func (sent sentReport) isOutdated(next mirrorstate.Report, now time.Time) bool {
 	caughtUp := sent.Lag != 0 && next.Lag == 0
-	return now.Sub(sent.at) >= reportEvery || next.Reason != sent.Reason || next.DivergedAt != sent.DivergedAt || caughtUp
+	return now.Sub(sent.at) >= reportEvery || next.Changes(sent.Report) || caughtUp
 }
 
 // sendReports reports the streams of a session until ctx ends.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/deliver/fetch"
@@ -21,38 +22,58 @@ var errLostKeys = raftlog.Refused(errors.New("the compacted source has lost reco
 // A past is what went before a stream.
 type past struct {
 	origin       mirrorstate.Origin // of the source's partition
-	predecessors []mirrorstate.Stream
+	predecessors []predecessor
 }
 
-// inheritance returns the stream of the source's origin, with the mark up to which it has copied the source's records.
-func (p past) inheritance() (_ mirrorstate.Stream, ok bool) {
-	end := p.origin.End
-	for _, old := range p.predecessors {
-		// Across a forced recovery, equal offsets may be different records.
-		if old.Source.Incarnation != p.origin.Topic || old.Mark.Epoch != end.Epoch {
-			continue
-		}
+// A predecessor is an earlier stream, with the mark that its home has.
+type predecessor struct {
+	mirrorstate.Stream
+	// found is the fingerprint of the record that the present source has before that mark, or 0 if it has none.
+	found uint64
+	// mixed says that its topic has been on two disks with different records, so a backup may be of either.
+	mixed bool
+}
 
-		if old.Mark.Offset > end.Offset {
-			old.Mark = mirrorstate.Mark{Position: ext.Position{Mark: end, Guard: ext.NoKeys}}
-		}
-		old.Mark.Lost = 0
-		return old, true
+// shared returns the mark up to which the source has the same records as a predecessor has copied.
+func (p past) shared(old predecessor) (_ mirrorstate.Mark, ok bool) {
+	if old.found != 0 {
+		return old.Mark, old.found == old.Mark.Fingerprint
 	}
-	return mirrorstate.Stream{}, false
+
+	// Only the restore's own note is left. Across a forced recovery, equal offsets may be different records.
+	end := p.origin.End
+	if old.Source.Incarnation != p.origin.Topic || old.Mark.Epoch != end.Epoch || old.mixed {
+		return mirrorstate.Mark{}, false
+	}
+	if old.Mark.Offset > end.Offset {
+		return mirrorstate.Mark{Position: ext.Position{Mark: end, Guard: ext.NoKeys}}, true
+	}
+	return old.Mark, true
+}
+
+// inheritance returns the predecessor that has copied most of the source's records, with the mark after those.
+func (p past) inheritance() (best mirrorstate.Stream, ok bool) {
+	for _, old := range p.predecessors {
+		if mark, shares := p.shared(old); shares && mark.Offset >= best.Mark.Offset {
+			best = old.Stream
+			best.Mark = mark
+			best.Mark.Lost = 0
+			ok = true
+		}
+	}
+	return best, ok
 }
 
 // surplus returns the predecessor that has delivered last, if it has delivered records that the source lacks.
-func (p past) surplus() (latest mirrorstate.Stream, _ bool) {
+func (p past) surplus() (latest predecessor, _ bool) {
 	for _, old := range p.predecessors {
 		if old.Mark.Fingerprint != 0 && old.Active >= latest.Active {
 			latest = old
 		}
 	}
 
-	mark := latest.Mark
-	restored := latest.Source.Incarnation == p.origin.Topic && mark.Epoch == p.origin.End.Epoch && mark.Offset <= p.origin.End.Offset
-	return latest, mark.Fingerprint != 0 && !restored
+	mark, shares := p.shared(latest)
+	return latest, latest.Mark.Fingerprint != 0 && (!shares || mark != latest.Mark)
 }
 
 // lookBack returns the stream's past.
@@ -65,52 +86,79 @@ func (s *stream) lookBack(ctx context.Context) (p past, _ error) {
 		return p, err
 	}
 
-	for _, old := range relatives {
-		replaced := old.Source.Incarnation == p.origin.Topic || s.from.mayReplace(old.Source.Incarnation)
-		if !replaced || old.Source.Index != s.identity.Source.Index {
+	for _, relative := range relatives {
+		topic := relative.Source.Incarnation
+		if relative.Source.Index != s.identity.Source.Index || (topic != p.origin.Topic && !s.replaces(topic)) {
 			continue
 		}
 
-		current, diverged, err := s.describePredecessor(ctx, old)
+		old, err := s.describePredecessor(ctx, relative, p.origin)
 		if err != nil {
 			return p, err
 		}
-		p.predecessors = append(p.predecessors, current)
-
-		// The backup may be of the disk that had other records at the offsets below the mark.
-		if diverged && old.Source.Incarnation == p.origin.Topic {
-			p.origin = mirrorstate.Origin{}
-		}
+		p.predecessors = append(p.predecessors, old)
 	}
 	return p, nil
 }
 
-// mayReplace reports whether a topic is gone, and not known to be unrelated. Several topics of one cluster may feed the
-// same destination.
-func (s *side) mayReplace(old storage.Incarnation) bool {
-	if heir, ok := lineage.Successor(s.env.Meta, old); ok {
-		return heir.Incarnation == s.topic.Incarnation
+// replaces reports whether the source has taken the place of a topic. Several topics may feed a destination under one name.
+func (s *stream) replaces(old storage.Incarnation) bool {
+	meta := s.from.env.Meta
+	if heir, ok := lineage.Successor(meta, old); ok {
+		return heir.Incarnation == s.from.topic.Incarnation
 	}
 
-	t, _ := s.env.Meta.TopicByIncarnation(old) // an unknown topic has no name
-	return lineage.Missing(s.env.Meta, old) && (t.Name == "" || t.Name == s.topic.Name)
+	// A topic that a device does not know may be that of another device, if neither was given a name.
+	t, err := meta.TopicByIncarnation(old)
+	if err != nil {
+		return s.direction == pull
+	}
+	return t.State == metastore.TopicDeleted && t.Name == s.from.topic.Name
 }
 
-// describePredecessor returns a stream with the mark that its home has, and whether its source has diverged from that.
-func (s *stream) describePredecessor(ctx context.Context, old mirrorstate.Stream) (_ mirrorstate.Stream, diverged bool, _ error) {
-	first, err := s.to.partition(0, old).Find(ctx, old.ID())
+func (s *stream) describePredecessor(ctx context.Context, relative mirrorstate.Stream, origin mirrorstate.Origin) (predecessor, error) {
+	first, err := s.to.partition(0, relative).Find(ctx, relative.ID())
 	if err != nil {
-		return old, false, err
+		return predecessor{}, err
 	}
-	home, err := s.to.partition(old.Home, old).Find(ctx, old.ID())
+	home, err := s.to.partition(relative.Home, relative).Find(ctx, relative.ID())
+	if err != nil {
+		return predecessor{}, err
+	}
+
+	old := predecessor{Stream: relative}
 	if home.Open {
-		old = home.Stream
+		old.Stream = home.Stream
 	}
-	return old, old.Mark.Offset > 0 && first.Report.DivergedAt == old.Mark.Mark, err
+	old.mixed = first.Report.Reopened || first.Report.DivergedAt != ext.Mark{}
+
+	// Beyond the end of its backup, the source has new records. A topic that was merely created again has no others.
+	last := old.Mark.Offset - 1
+	isOrigin := old.Source.Incarnation == origin.Topic
+	restored := isOrigin || lineage.Of(old.Source.Incarnation) == lineage.Of(s.from.topic.Incarnation)
+	if restored && old.Mark.Fingerprint != 0 && last < s.end && (!isOrigin || last < origin.End.Offset) {
+		old.found, err = s.fingerprintAt(ctx, last)
+	}
+	return old, err
+}
+
+// mirrorsTable reports whether both topics are compacted. Only then does a record that the source has lost stand for a
+// wrong value in the destination, instead of a part of its history.
+func (s *stream) mirrorsTable() (bool, error) {
+	source, err := s.from.current()
+	if err != nil {
+		return false, err
+	}
+	destination, err := s.to.current()
+	return source.Config.Compact && destination.Config.Compact, err
 }
 
 // begin returns a new stream with its first mark. If inherits is true, it also has its home.
-func (s *stream) begin(ctx context.Context, compacted bool) (fresh mirrorstate.Stream, inherits bool, _ error) {
+func (s *stream) begin(ctx context.Context) (fresh mirrorstate.Stream, inherits bool, _ error) {
+	table, err := s.mirrorsTable()
+	if err != nil {
+		return fresh, false, err
+	}
 	p, err := s.lookBack(ctx)
 	if err != nil {
 		return fresh, false, err
@@ -118,7 +166,7 @@ func (s *stream) begin(ctx context.Context, compacted bool) (fresh mirrorstate.S
 
 	// checkKeys will stop such a stream. If it is told to go on, all values are copied again, which replaces the lost ones.
 	old, inherits := p.inheritance()
-	if _, lost := p.surplus(); lost && compacted {
+	if _, lost := p.surplus(); lost && table {
 		inherits = false
 	}
 
@@ -138,8 +186,7 @@ func (s *stream) begin(ctx context.Context, compacted bool) (fresh mirrorstate.S
 // checkKeys stops the stream of a compacted source if the destination may have keys or values that the source has lost.
 // No later record would correct them.
 func (s *stream) checkKeys(ctx context.Context) error {
-	source, err := s.from.current()
-	if err != nil || !source.Config.Compact {
+	if table, err := s.mirrorsTable(); !table || err != nil {
 		return err
 	}
 
@@ -156,7 +203,7 @@ func (s *stream) checkKeys(ctx context.Context) error {
 		return err
 	}
 	if old, lost := p.surplus(); lost {
-		return fmt.Errorf("%w: they came from id %v, which was restored, wiped or deleted", errLostKeys, old.Source.Incarnation)
+		return fmt.Errorf("%w: they came from id %v, which was restored or deleted", errLostKeys, old.Source.Incarnation)
 	}
 	s.keysChecked = true
 	return nil

@@ -13,6 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/topic/backup"
+	"github.com/stelelog/stele/topic/internal/machine/mirrorstate"
 )
 
 func (s *site) backUp() []byte {
@@ -173,4 +174,94 @@ func TestACompactedSourceThatHasLostNothingGoesOn(t *testing.T) {
 		time.Sleep(time.Minute)
 		require.Nil(w, device.problem("mirror_refused"))
 	})
+}
+
+func TestACompleteBackupNeedsNoNoteOfItsOrigin(t *testing.T) {
+	for name, version := range map[string]uint64{"at version 10": 10, "restored twice": 0} {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(w *world) {
+				centre := w.centre(1, compacted, func(c *stele.Config) { c.MaxVersion = version })
+				device := w.device(compacted)
+				device.start(centre.dial().Pull, Config{})
+				centre.Write(readings, 0, feature.Keyed("a b")...)
+				device.expect("a b")
+
+				file := centre.backUp()
+				for range 2 {
+					centre.replaceWith(file)
+					time.Sleep(5 * time.Minute)
+				}
+				centre.Write(readings, 0, feature.Keyed("c")...)
+				device.expect("a b c")
+			})
+		})
+	}
+}
+
+func TestACompactedSourceGoesOnWhereNoValueIsKnownToBeWrong(t *testing.T) {
+	t.Run("another device has the name", func(t *testing.T) {
+		run(t, func(w *world) {
+			centre := w.centre(1, compacted)
+			for i, key := range []string{"a", "b"} {
+				device := w.device(compacted)
+				device.Write(readings, 0, feature.Keyed(key)...)
+				device.pushTo(centre)
+				centre.expect([]string{"a", "a b"}[i])
+			}
+		})
+	})
+
+	t.Run("the destination keeps all history", func(t *testing.T) {
+		run(t, func(w *world) {
+			centre := w.centre(1, one)
+			device := w.device(compacted)
+			device.pushTo(centre)
+			device.Write(readings, 0, feature.Keyed("a")...)
+			file := device.backUp()
+			device.Write(readings, 0, feature.Keyed("b")...)
+			centre.expect("a b")
+
+			device.replaceWith(file)
+			device.Write(readings, 0, feature.Keyed("c")...)
+			centre.expect("a b c")
+		})
+	})
+}
+
+func TestABackupFromBeforeAReimagingIsCopiedWhole(t *testing.T) {
+	for _, since := range []string{"x", "x y z"} {
+		t.Run(since, func(t *testing.T) {
+			run(t, func(w *world) {
+				centre := w.centre(1, one)
+				device := w.device(one)
+				image := device.disk.Image(simfs.Kill)
+				device.put("a")
+				stop := device.pushTo(centre)
+				centre.expect("a")
+				_ = stop()
+				device.put("unsent")
+				file := device.backUp()
+				device.Current().Abort()
+
+				device = w.boot(image)
+				device.put(since)
+				device.pushTo(centre)
+				device.expectRefusal("the source lacks")
+				centre.forget(device)
+				centre.expect("a " + since)
+
+				device.replaceWith(file)
+				centre.expect("a " + since + " a unsent")
+			})
+		})
+	}
+}
+
+// forget does what `stele mirror forget` does, for a topic with one partition.
+func (s *site) forget(device *site) {
+	source, err := device.Current().DescribeTopic(device.Ctx, readings)
+	require.NoError(s, err)
+	to, err := openSide(s.Ctx, s.Current(), readings, 0)
+	require.NoError(s, err)
+	require.NoError(s, to.partition(0, mirrorstate.Stream{}).Forget(s.Ctx, "shop", source.Incarnation))
 }

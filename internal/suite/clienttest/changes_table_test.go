@@ -24,7 +24,7 @@ var notCrossed = map[string]string{
 		Node.ReadinessChanges Decommission.Wait Producer.Flush Consumer.Poll Tx.Wait Queue.Status Queue.Jobs Queue.DeadLetters
 		Queue.WaitingLetters Queue.CountLetters Store.Get Store.GetMany Store.Revision Store.List Store.All Store.Watch
 		Store.WatchKey Store.Follow Set.All Set.Holder Set.Watch Scheduler.All Scheduler.Get Scheduler.Status Replica.Read
-		Replica.ReadLocal Leader.Read typed.Store.Get typed.Store.All archive.Describe archive.WaitFirstPoint`,
+		Replica.ReadLocal Leader.Read typed.Store.Get typed.Store.All archive.Describe archive.WaitFirstPoint mirror.Sources`,
 	"they end or change something of their own node": `Node.Close Node.Shutdown Node.WaitToStop Node.ReclaimQuarantined
 		Producer.Close Transactor.Close Tx.Produce Tx.ProduceTo typed.Topic.Add Service.Stop Replica.Close kafka.Serve`,
 	"they are part of another row": `Node.NewConsumer Consumer.Close Replica.Lead state.Open service.Start archive.Start`,

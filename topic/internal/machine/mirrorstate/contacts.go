@@ -41,14 +41,14 @@ type contact struct {
 // cross the network.
 type localSender struct{}
 
-// changes reports whether r says more than a new contact and lag.
-func (r Report) changes(stored Report) bool {
-	return r.Reason != stored.Reason || r.DivergedAt != stored.DivergedAt
+// Changes reports whether r says more than a new contact and lag.
+func (r Report) Changes(stored Report) bool {
+	return r.Reason != stored.Reason || r.DivergedAt != stored.DivergedAt || r.Reopened != stored.Reopened
 }
 
 // isDue reports whether a save includes c.
 func (c contact) isDue(stored Report) bool {
-	if c.local && !c.changes(stored) {
+	if c.local && !c.Changes(stored) {
 		return c.Contact-stored.Contact >= saveLocalEvery.Milliseconds()
 	}
 	return c.Report != stored
@@ -90,7 +90,7 @@ func (s *Server) hear(r streamReport, local bool) (urgent bool) {
 	c := s.contacts[r.id]
 	c.Report = r.Report
 	c.local = local
-	urgent = r.changes(stored.Report) && c.urgent < maxUrgent
+	urgent = r.Changes(stored.Report) && c.urgent < maxUrgent
 	if urgent {
 		c.urgent++
 	}
@@ -105,6 +105,7 @@ func (s *Server) hearOldSender(id ID) {
 			Contact:    s.now(),
 			Lag:        LagUnknown,
 			DivergedAt: last.DivergedAt,
+			Reopened:   last.Reopened,
 		}
 	})
 }
@@ -138,6 +139,7 @@ func asReplaced(last Report) Report {
 		Lag:        LagUnknown,
 		Reason:     replaced,
 		DivergedAt: last.DivergedAt,
+		Reopened:   last.Reopened,
 	}
 }
 
