@@ -95,6 +95,8 @@ func (g *Gate) askSight(ctx context.Context, user string, meta *metastore.Store)
 	switch {
 	case ctx.Err() != nil:
 		return SeesNothing, ctx.Err()
+	case q.Locked.Load():
+		return SeesNothing, nil
 	case err == nil && (sees || !q.Consulted.Load()):
 		return SeesAll, nil
 	case q.Mirrors.Load():

@@ -194,6 +194,19 @@ func TestAFunctionMayFallBackOnASlowLookup(t *testing.T) {
 	}
 }
 
+func TestAUserThatIsLockedOutCannotConnectWhileALookupHangs(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		c := start(t, setup{}, 1)
+		rules := must(auth.ParseRules("worker * none"))
+		c.authorize(func(ctx context.Context, a auth.Access) bool {
+			return rules.Authorize(ctx, a) || clock.Sleep(ctx, time.Hour, nil) == nil
+		})
+
+		_, err := stele.Connect(c.Ctx, c.config("worker"))
+		require.ErrorAs(t, err, new(*stele.DeniedError))
+	})
+}
+
 func TestAUserWithoutARuleIsRefusedAtOnce(t *testing.T) {
 	eachSetup(t, 2, func(c *cluster) {
 		c.Create("payroll", stele.TopicConfig{})

@@ -221,6 +221,10 @@ func (r *Rules) Authorize(ctx context.Context, a Access) bool {
 
 func (r *Rules) answer(q *inquiry.Inquiry, user string) {
 	q.Consulted.Store(true)
+	if r != nil && r.locked[user] {
+		q.Locked.Store(true)
+	}
+
 	for one := range r.of(user) {
 		q.Listed.Store(true)
 		if slices.Contains(one.operations, mirror) {

@@ -15,6 +15,7 @@ type Inquiry struct {
 	Consulted atomic.Bool // a list was asked
 	Listed    atomic.Bool // it has a rule for the user
 	Mirrors   atomic.Bool // one of these has the operation "mirror"
+	Locked    atomic.Bool // a list has the operation "none" for the user
 }
 
 type key struct{}
