@@ -30,7 +30,7 @@ type predecessor struct {
 	mirrorstate.Stream
 	// found is the fingerprint of the record that the present source has before that mark, or 0 if it has none.
 	found uint64
-	// mixed says that its topic has been on two disks with different records, so a backup may be of either.
+	// mixed says that it may have copied another disk of its topic than the one that was backed up.
 	mixed bool
 }
 
@@ -130,13 +130,14 @@ func (s *stream) describePredecessor(ctx context.Context, relative mirrorstate.S
 	if home.Open {
 		old.Stream = home.Stream
 	}
-	old.mixed = first.Report.Reopened || first.Report.DivergedAt != ext.Mark{}
 
-	// Beyond the end of its backup, the source has new records. A topic that was merely created again has no others.
+	// A device that was re-imaged and forgotten has a stream of the same topic, but a younger one than its old backups.
+	report := first.Report
+	old.mixed = report.Since == 0 || report.Since > origin.Taken || report.DivergedAt != ext.Mark{}
+
+	// Beyond the end of its backup, the source has new records, of which one may well equal the last that was copied.
 	last := old.Mark.Offset - 1
-	isOrigin := old.Source.Incarnation == origin.Topic
-	restored := isOrigin || lineage.Of(old.Source.Incarnation) == lineage.Of(s.from.topic.Incarnation)
-	if restored && old.Mark.Fingerprint != 0 && last < s.end && (!isOrigin || last < origin.End.Offset) {
+	if old.Mark.Fingerprint != 0 && last < origin.End.Offset {
 		old.found, err = s.fingerprintAt(ctx, last)
 	}
 	return old, err

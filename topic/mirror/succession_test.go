@@ -176,26 +176,45 @@ func TestACompactedSourceThatHasLostNothingGoesOn(t *testing.T) {
 	})
 }
 
-func TestACompleteBackupNeedsNoNoteOfItsOrigin(t *testing.T) {
-	for name, version := range map[string]uint64{"at version 10": 10, "restored twice": 0} {
-		t.Run(name, func(t *testing.T) {
-			run(t, func(w *world) {
-				centre := w.centre(1, compacted, func(c *stele.Config) { c.MaxVersion = version })
-				device := w.device(compacted)
-				device.start(centre.dial().Pull, Config{})
-				centre.Write(readings, 0, feature.Keyed("a b")...)
-				device.expect("a b")
+func TestACompleteBackupCanBeRestoredTwice(t *testing.T) {
+	run(t, func(w *world) {
+		centre := w.centre(1, compacted)
+		device := w.device(compacted)
+		device.start(centre.dial().Pull, Config{})
+		centre.Write(readings, 0, feature.Keyed("a b")...)
+		device.expect("a b")
 
-				file := centre.backUp()
-				for range 2 {
-					centre.replaceWith(file)
-					time.Sleep(5 * time.Minute)
-				}
-				centre.Write(readings, 0, feature.Keyed("c")...)
-				device.expect("a b c")
-			})
-		})
-	}
+		file := centre.backUp()
+		for range 2 {
+			centre.replaceWith(file)
+			time.Sleep(5 * time.Minute)
+		}
+		centre.Write(readings, 0, feature.Keyed("c")...)
+		device.expect("a b c")
+	})
+}
+
+func TestAnImportThatIsRepeatedAfterARestoreIsCopiedAgain(t *testing.T) {
+	run(t, func(w *world) {
+		centre := w.centre(1, one)
+		device := w.device(one)
+		device.put("a")
+		stop := device.pushTo(centre)
+		centre.expect("a")
+		file := device.backUp()
+
+		// Its last record is the same each time.
+		want := "a"
+		for _, value := range []string{"wrong", "right"} {
+			_ = stop()
+			device.replaceWith(file)
+			device.put(value)
+			device.Write(readings, 0, stele.Record{Value: []byte("end"), Timestamp: time.UnixMilli(1)})
+			stop = device.pushTo(centre)
+			want += " " + value + " end"
+			centre.expect(want)
+		}
+	})
 }
 
 func TestACompactedSourceGoesOnWhereNoValueIsKnownToBeWrong(t *testing.T) {
@@ -217,6 +236,7 @@ func TestACompactedSourceGoesOnWhereNoValueIsKnownToBeWrong(t *testing.T) {
 			device := w.device(compacted)
 			device.pushTo(centre)
 			device.Write(readings, 0, feature.Keyed("a")...)
+			centre.expect("a")
 			file := device.backUp()
 			device.Write(readings, 0, feature.Keyed("b")...)
 			centre.expect("a b")
@@ -229,7 +249,7 @@ func TestACompactedSourceGoesOnWhereNoValueIsKnownToBeWrong(t *testing.T) {
 }
 
 func TestABackupFromBeforeAReimagingIsCopiedWhole(t *testing.T) {
-	for _, since := range []string{"x", "x y z"} {
+	for since, forgetsFirst := range map[string]bool{"x": false, "x y z": false, "x y z w": true} {
 		t.Run(since, func(t *testing.T) {
 			run(t, func(w *world) {
 				centre := w.centre(1, one)
@@ -245,9 +265,15 @@ func TestABackupFromBeforeAReimagingIsCopiedWhole(t *testing.T) {
 
 				device = w.boot(image)
 				device.put(since)
-				device.pushTo(centre)
-				device.expectRefusal("the source lacks")
-				centre.forget(device)
+				time.Sleep(time.Second)
+				if forgetsFirst {
+					centre.forget(device)
+					device.pushTo(centre)
+				} else {
+					device.pushTo(centre)
+					device.expectRefusal("the source lacks")
+					centre.forget(device)
+				}
 				centre.expect("a " + since)
 
 				device.replaceWith(file)
