@@ -133,6 +133,12 @@ func (c *billedConn) bill(n int) {
 	c.used = time.Now()
 }
 
+func (m *modem) longestPause() time.Duration {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.pause
+}
+
 // A shop is a device that pushes readings to a centre of three nodes, and pulls prices from it.
 type shop struct {
 	*world
@@ -217,7 +223,7 @@ func (s *shop) requireCalm(d time.Duration) (megabytes float64) {
 
 	require.Empty(s, s.warnings.All())
 	require.Equal(s, changes, s.changes.Load(), "changes of readiness")
-	require.Less(s, s.modem.pause, natTimeout/2)
+	require.Less(s, s.modem.longestPause(), natTimeout/2)
 	return megabytes
 }
 
@@ -476,7 +482,7 @@ func TestOnlyAMirrorOnTheBuiltInTransportGoesQuiet(t *testing.T) {
 		time.Sleep(settle)
 		for _, m := range []*modem{ordinary, hosted} {
 			require.Positive(w, m.bytes.Load())
-			require.LessOrEqual(w, m.pause, time.Second)
+			require.LessOrEqual(w, m.longestPause(), time.Second)
 		}
 	})
 }
