@@ -612,9 +612,10 @@ func TestMemberThatHangsInCloseDelaysNoRestartedMember(t *testing.T) {
 			s.sim.Start(i)
 		}
 
+		restarted := time.Now()
 		s.Use(s.sim.Node(1))
 		s.Write("t", 0, feature.Words("second")...)
-		require.Greater(t, time.Until(resume), 20*time.Second, "only an election may delay the write")
+		require.Less(t, time.Since(restarted), 15*time.Second, "only elections, whose votes may split, may delay the write")
 	})
 }
 
