@@ -32,7 +32,7 @@ func TestAStreamThatWentSilentLongBeforeItsRelativeIsReplaced(t *testing.T) {
 
 	both := sourceAfter(goneAfter)
 	require.Equal(t, Diverged, both.Reason)
-	require.EqualValues(t, math.MaxInt64, both.Lag)
+	require.EqualValues(t, int64(math.MaxInt64), both.Lag)
 
 	one := sourceAfter(goneAfter + time.Second)
 	require.Equal(t, Running, one.Reason)
