@@ -27,6 +27,8 @@ type etcdSubject struct {
 
 	network
 	routes  // of the one group
+	durable bool
+	cluster []string // each member's name=URL
 	members []*embed.Etcd
 	clients []*clientv3.Client // by node
 	next    []atomic.Uint64    // by partition
@@ -68,38 +70,17 @@ func (s *etcdSubject) Start(ctx context.Context, dir string, nodes, partitions i
 		return err
 	}
 
-	var cluster []string
+	s.durable = durable
 	for i := range nodes {
-		cluster = append(cluster, nodeName(i)+"=http://"+public[i])
+		s.cluster = append(s.cluster, nodeName(i)+"=http://"+public[i])
 	}
 
 	var starters errgroup.Group
 	for i := range nodes {
-		c := embed.NewConfig()
-		c.Name = nodeName(i)
-		c.Dir = filepath.Join(dir, nodeName(i))
-		c.InitialCluster = strings.Join(cluster, ",")
-		c.ListenClientUrls = []url.URL{{Scheme: "http", Host: addrs[i]}}
-		c.ListenPeerUrls = []url.URL{{Scheme: "http", Host: addrs[nodes+i]}}
-		c.AdvertiseClientUrls = c.ListenClientUrls
-		c.AdvertisePeerUrls = []url.URL{{Scheme: "http", Host: public[i]}}
-		c.QuotaBackendBytes = 32 << 30
-		c.MaxTxnOps = 1024
-		c.UnsafeNoFsync = !durable
-		c.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zap.NewNop())
-
-		starters.Go(func() error {
-			member, err := embed.StartEtcd(c)
-			if err != nil {
-				return err
-			}
-			s.members[i] = member
-			select {
-			case <-member.Server.ReadyNotify():
-				return nil
-			case <-ctx.Done():
-				return ctx.Err()
-			}
+		config := s.config(nodeName(i), filepath.Join(dir, nodeName(i)), addrs[i], addrs[nodes+i], public[i])
+		starters.Go(func() (err error) {
+			s.members[i], err = startEtcd(ctx, config)
+			return err
 		})
 	}
 	if err := starters.Wait(); err != nil {
@@ -124,6 +105,38 @@ func (s *etcdSubject) Start(ctx context.Context, dir string, nodes, partitions i
 	}
 
 	return s.Refresh(ctx, 0)
+}
+
+// config returns the settings of a member that listens at client and peer, and whose peers reach it at public.
+func (s *etcdSubject) config(name, dir, client, peer, public string) *embed.Config {
+	c := embed.NewConfig()
+	c.Name = name
+	c.Dir = dir
+	c.InitialCluster = strings.Join(s.cluster, ",")
+	c.ListenClientUrls = []url.URL{{Scheme: "http", Host: client}}
+	c.ListenPeerUrls = []url.URL{{Scheme: "http", Host: peer}}
+	c.AdvertiseClientUrls = c.ListenClientUrls
+	c.AdvertisePeerUrls = []url.URL{{Scheme: "http", Host: public}}
+	c.QuotaBackendBytes = 32 << 30
+	c.MaxTxnOps = 1024
+	c.UnsafeNoFsync = !s.durable
+	c.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zap.NewNop())
+	return c
+}
+
+// startEtcd waits until a member is ready. If it returns a member with an error, the caller must close it.
+func startEtcd(ctx context.Context, config *embed.Config) (*embed.Etcd, error) {
+	member, err := embed.StartEtcd(config)
+	if err != nil {
+		return nil, err
+	}
+
+	select {
+	case <-member.Server.ReadyNotify():
+		return member, nil
+	case <-ctx.Done():
+		return member, ctx.Err()
+	}
 }
 
 func (s *etcdSubject) Refresh(ctx context.Context, _ int) error {

@@ -187,6 +187,10 @@ func (s *natsSubject) connect(node int, addr string) error {
 
 // leaderOf returns the node that leads a stream or consumer.
 func (s *natsSubject) leaderOf(cluster *jetstream.ClusterInfo) (int, error) {
+	if len(s.clients) == 1 {
+		return 0, nil
+	}
+
 	for node := range s.clients {
 		if cluster != nil && cluster.Leader == nodeName(node) {
 			return node, nil
@@ -279,25 +283,24 @@ func (n natsNode) start() (*server.Server, error) {
 	}
 
 	options := &server.Options{
-		ServerName: n.Name,
-		Host:       client.Addr().String(),
-		Port:       int(client.Port()),
-		NoLog:      true,
-		NoSigs:     true,
-		Cluster: server.ClusterOpts{
-			Name:      "versus",
-			Host:      cluster.Addr().String(),
-			Port:      int(cluster.Port()),
-			Advertise: n.Advertise,
-		},
+		ServerName:         n.Name,
+		Host:               client.Addr().String(),
+		Port:               int(client.Port()),
+		NoLog:              true,
+		NoSigs:             true,
 		JetStream:          true,
 		StoreDir:           n.Dir,
 		SyncAlways:         n.Sync,
 		JetStreamMaxMemory: 1 << 30,
 		JetStreamMaxStore:  60 << 30,
 	}
-	for _, addr := range n.Routes {
-		options.Routes = append(options.Routes, &url.URL{Scheme: "nats-route", Host: addr})
+
+	// A clustered server never becomes ready alone.
+	if len(n.Routes) > 1 {
+		options.Cluster = server.ClusterOpts{Name: "versus", Host: cluster.Addr().String(), Port: int(cluster.Port()), Advertise: n.Advertise}
+		for _, addr := range n.Routes {
+			options.Routes = append(options.Routes, &url.URL{Scheme: "nats-route", Host: addr})
+		}
 	}
 
 	srv, err := server.NewServer(options)

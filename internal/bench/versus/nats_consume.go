@@ -67,11 +67,20 @@ func (s *natsSubject) Consume(ctx context.Context, p int, n int64) (records, byt
 func (s *natsSubject) Tail(ctx context.Context, deliver func([]byte)) error {
 	readers, ctx := errgroup.WithContext(ctx)
 	for p := range s.streams {
-		readers.Go(func() error {
-			return s.read(ctx, p, func(value []byte) bool { deliver(value); return true })
-		})
+		readers.Go(func() error { return s.follow(ctx, p, deliver) })
 	}
 	return readers.Wait()
+}
+
+func (s *natsSubject) Follow(ctx context.Context, deliver func([]byte)) error {
+	return s.follow(ctx, 0, deliver)
+}
+
+func (s *natsSubject) follow(ctx context.Context, p int, deliver func([]byte)) error {
+	return s.read(ctx, p, func(value []byte) bool {
+		deliver(value)
+		return true
+	})
 }
 
 // A natsSubscription is a durable pull consumer of each stream. The workers of a

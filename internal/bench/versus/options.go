@@ -63,7 +63,7 @@ func (o *options) flags() *flag.FlagSet {
 	f.StringVar(&o.subjects, "subjects", o.subjects, "all, or a list of "+names(subjects))
 	f.Var(&o.sizes, "value-size", "`list` of value sizes in bytes")
 	f.Var(&o.partitions, "partitions", "`list` of partition counts")
-	f.Var(&o.inflight, "inflight", "`list` of writes in flight over all partitions; workers in queue mode")
+	f.Var(&o.inflight, "inflight", "`list` of writes in flight over all partitions; workers in queue mode; readers in watch and tail modes")
 	f.Var(&o.inflight, "producers", "alias of -inflight `list`")
 
 	f.DurationVar(&c.Warmup, "warmup", c.Warmup, "time before measuring")
@@ -183,8 +183,12 @@ func validate(c result.Cell) error {
 
 	var forMode error
 	switch c.Mode {
-	case "latency", "coldread":
-		forMode = atLeast("value-size", c.ValueSize, 8) // holds a timestamp
+	case "latency", "coldread", "watch", "tail":
+		forMode = atLeast("value-size", c.ValueSize, 8) // holds a timestamp or a number
+	case "resize":
+		if c.Nodes != 1 || c.Partitions != 1 || c.Delay != 0 {
+			forMode = errors.New("-mode is resize, want -nodes 1 and -partitions 1 with it, and no -delay")
+		}
 	case "transact", "transact-work":
 		forMode = errors.Join(atLeast("value-size", c.ValueSize, 8), atLeast("partitions", c.Partitions, 2))
 	case "queue":

@@ -168,7 +168,7 @@ func (p part) estimate() (total time.Duration) {
 			total += fill + time.Second
 		case "coldread":
 			total += fill + c.Warmup
-		case "group", "queue":
+		case "group", "queue", "seek":
 			total += fill + c.Warmup + c.Duration
 		case "dedup", "flood":
 			total += c.Warmup + 2*c.Duration

@@ -26,11 +26,10 @@ func (r *run) restart(ctx context.Context) error {
 	r.Extra["loaded_records"] = r.Extra["loaded"]
 	r.Extra["loaded_mib"] = r.Extra["loaded"] * float64(r.ValueSize) / mib
 	start := time.Now()
-	if err := r.subject.Close(); err != nil {
+	if err := r.stop(); err != nil {
 		return fmt.Errorf("close: %w", err)
 	}
 	r.Extra["close_s"] = time.Since(start).Seconds()
-	r.subject = nil
 	var err error
 	if r.Extra["disk_mib"], err = allocatedMiB(r.dir); err != nil {
 		return err
@@ -43,15 +42,7 @@ func (r *run) restart(ctx context.Context) error {
 		return fmt.Errorf("reopen: %w", err)
 	}
 	r.Extra["restart_start_s"] = meter().seconds
-	value := randomValues(r.ValueSize, 1)[0]
-	err = retry(ctx, time.Second, func(ctx context.Context) error {
-		if refresher, ok := r.subject.(Refresher); ok {
-			if err := refresher.Refresh(ctx, 0); err != nil {
-				return err
-			}
-		}
-		return r.subject.Produce(ctx, 0, value)
-	})
+	err = r.firstWrite(ctx)
 	r.setUsage(meter(), 0)
 	r.Extra["restart_first_ack_s"] = r.Seconds
 	return err

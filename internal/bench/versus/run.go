@@ -37,12 +37,17 @@ var modes = map[string]func(*run, context.Context) error{
 	"idle-failover": (*run).idleFailover,
 	"handover":      (*run).handover,
 	"restart":       (*run).restart,
+	"start":         (*run).starts,
+	"resize":        (*run).resize,
+	"watch":         (*run).watch,
+	"tail":          (*run).tail,
+	"seek":          (*run).seek,
 	"disk":          (*run).disk,
 	"limits":        (*run).limits,
 }
 
 // clientModes lists the modes that accept -client.
-var clientModes = []string{"produce", "group", "queue", "put", "cas", "get"}
+var clientModes = []string{"produce", "group", "queue", "put", "cas", "get", "watch", "tail", "seek"}
 
 // A run measures one cell and fills in its result.
 type run struct {
@@ -94,6 +99,8 @@ func (r *run) start(ctx context.Context) error {
 		s.codec = codecs[r.Codec]
 		s.prefetch = r.Prefetch
 		s.stale = r.Stale
+		s.impatient = r.Mode == "start"
+		s.grows = r.Mode == "resize"
 	case *natsSubject:
 		s.stale = r.Stale
 	}
@@ -115,6 +122,30 @@ func (r *run) start(ctx context.Context) error {
 		d.SetDelay(r.Delay)
 	}
 	return r.subject.Start(ctx, r.dir, r.Nodes, r.Partitions, r.Durable)
+}
+
+// stop closes the subject, if it is running.
+func (r *run) stop() error {
+	subject := r.subject
+	if subject == nil {
+		return nil
+	}
+
+	r.subject = nil
+	return subject.Close()
+}
+
+// firstWrite writes to partition 0 of a subject that may not be ready.
+func (r *run) firstWrite(ctx context.Context) error {
+	value := randomValues(r.ValueSize, 1)[0]
+	return retry(ctx, time.Second, func(ctx context.Context) error {
+		if refresher, ok := r.subject.(Refresher); ok {
+			if err := refresher.Refresh(ctx, 0); err != nil {
+				return err
+			}
+		}
+		return r.subject.Produce(ctx, 0, value)
+	})
 }
 
 // setUsage records the cost of processing some records.

@@ -64,6 +64,18 @@ func (k etcdKeys) Swap(ctx context.Context, key string, value []byte, revision u
 	return uint64(response.Header.Revision), nil
 }
 
+func (k etcdKeys) Watch(ctx context.Context, key string, after uint64, deliver func([]byte)) error {
+	for response := range k.client.Watch(ctx, key, clientv3.WithRev(int64(after)+1)) {
+		if err := response.Err(); err != nil {
+			return err
+		}
+		for _, event := range response.Events {
+			deliver(event.Kv.Value)
+		}
+	}
+	return errors.New("watch ended")
+}
+
 type natsKeys struct {
 	jetstream.KeyValue
 	allowStale bool

@@ -102,6 +102,18 @@ func (k steleKeys) Swap(ctx context.Context, key string, value []byte, old uint6
 	return uint64(revision), err
 }
 
+func (k steleKeys) Watch(ctx context.Context, key string, after uint64, deliver func([]byte)) error {
+	for change, err := range k.store.WatchKey(ctx, key, kv.Revision(after)) {
+		if err != nil {
+			return err
+		}
+		for _, event := range change.Events {
+			deliver(event.Value)
+		}
+	}
+	return errors.New("watch ended")
+}
+
 // inBatches calls f for consecutive ranges of [0, n), a few at a time.
 func inBatches(n int, f func(from, to int) error) error {
 	const size = 1000

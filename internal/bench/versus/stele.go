@@ -9,6 +9,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/topic/service"
 )
@@ -24,6 +26,9 @@ type steleSubject struct {
 	prefetch int
 	stale    bool
 	remote   bool // calls come from client
+
+	impatient bool // Start waits for nothing that a first write would not wait for
+	grows     bool // the topic gets replicas on nodes that join
 
 	network
 	routes
@@ -86,24 +91,20 @@ func (s *steleSubject) Start(ctx context.Context, dir string, nodes, partitions 
 		s.nodes = append(s.nodes, node)
 	}
 
-	for _, node := range s.nodes {
-		if err := node.WaitReady(ctx); err != nil {
-			return err
-		}
-
-		// A new cluster starts at an older version with a slower protocol.
-		// ListGroups waits until this node has seen version 4.
-		if _, err := node.ListGroups(ctx); err != nil {
-			return err
-		}
+	if err := s.waitReady(ctx); err != nil {
+		return err
 	}
-
 	if err := s.openCallers(ctx, public); err != nil {
 		return err
 	}
 
+	config := stele.TopicConfig{Partitions: uint32(partitions), Replicas: uint32(nodes)}
+	if s.grows {
+		config.Replicas = 0
+	}
+
 	start := time.Now()
-	if err := s.createTopic(ctx, stele.TopicConfig{Partitions: uint32(partitions), Replicas: uint32(nodes)}); err != nil {
+	if err := s.createTopic(ctx, config); err != nil || s.impatient {
 		return err
 	}
 
@@ -113,6 +114,25 @@ func (s *steleSubject) Start(ctx context.Context, dir string, nodes, partitions 
 	s.gateway = s.follower(0)
 	s.creation = time.Since(start)
 	return err
+}
+
+// waitReady waits until all nodes are ready and, unless s is impatient, use the newest protocol.
+func (s *steleSubject) waitReady(ctx context.Context) error {
+	for _, node := range s.nodes {
+		if err := node.WaitReady(ctx); err != nil {
+			return err
+		}
+		if s.impatient {
+			continue
+		}
+
+		// A new cluster starts at an older version with a slower protocol.
+		// ListGroups waits until this node has seen version 4.
+		if _, err := node.ListGroups(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (s *steleSubject) CallFromClient() { s.remote = true }
@@ -144,10 +164,7 @@ func (s *steleSubject) openCallers(ctx context.Context, addrs []string) (err err
 // createTopic retries a call that timed out, as a large topic's can on a busy machine.
 func (s *steleSubject) createTopic(ctx context.Context, config stele.TopicConfig) error {
 	for {
-		_, err := s.nodes[0].CreateTopic(ctx, steleTopic, config)
-		if err == nil || errors.Is(err, stele.ErrTopicExists) {
-			return nil
-		}
+		_, err := s.nodes[0].EnsureTopic(ctx, steleTopic, config)
 		if !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil {
 			return err
 		}
@@ -234,8 +251,10 @@ func (s *steleSubject) Close() error {
 	if s.client != nil {
 		errs = append(errs, s.client.Close(ctx))
 	}
+
+	var closers errgroup.Group
 	for _, node := range s.nodes {
-		errs = append(errs, node.Close(ctx))
+		closers.Go(func() error { return node.Close(ctx) })
 	}
-	return errors.Join(errs...)
+	return errors.Join(append(errs, closers.Wait())...)
 }

@@ -50,6 +50,22 @@ func (s *steleSubject) Tail(ctx context.Context, deliver func([]byte)) error {
 	return errors.New("reader ended")
 }
 
+func (s *steleSubject) Follow(ctx context.Context, deliver func([]byte)) error {
+	reader, err := s.callers[s.leader(0)].NewReader(ctx, stele.TopicPartition{Topic: steleTopic}, stele.FromStart())
+	if err != nil {
+		return err
+	}
+	defer reader.Close()
+
+	for record, err := range reader.Records(ctx) {
+		if err != nil {
+			return err
+		}
+		deliver(record.Value)
+	}
+	return errors.New("reader ended")
+}
+
 type steleGroup struct {
 	nodes  []*stele.Node
 	config stele.ConsumerConfig

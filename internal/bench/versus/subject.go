@@ -58,6 +58,11 @@ type Tailer interface {
 	Tail(ctx context.Context, deliver func(value []byte)) error
 }
 
+// A Follower reads partition 0 from the start, and waits for new records until ctx ends.
+type Follower interface {
+	Follow(ctx context.Context, deliver func(value []byte)) error
+}
+
 // A Subscriber tracks the progress of consumers in replicated state.
 type Subscriber interface {
 	// NewGroup creates a subscription with at most one active worker per partition, which
@@ -132,9 +137,14 @@ var subjects = map[string]func() Subject{
 func as[T any](s Subject) (T, error) {
 	t, ok := s.(T)
 	if !ok {
-		return t, fmt.Errorf("%s: %w", reflect.TypeFor[T]().Name(), errors.ErrUnsupported)
+		return t, errUnsupported[T]()
 	}
 	return t, nil
+}
+
+// errUnsupported says that a subject lacks the optional interface T.
+func errUnsupported[T any]() error {
+	return fmt.Errorf("%s: %w", reflect.TypeFor[T]().Name(), errors.ErrUnsupported)
 }
 
 // moduleVersion returns the version of a dependency of this program.

@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -60,29 +61,41 @@ func TestCommand(t *testing.T) {
 	require.Equal(t, []string{filepath.Join(dir, "last-disk.log"), filepath.Join(dir, "last-stele.log")}, left)
 }
 
-func TestRebuild(t *testing.T) {
+// These modes restart or resize their cluster, so each needs its own.
+func TestModesThatChangeTheCluster(t *testing.T) {
 	longtest.Skip(t)
 	t.Parallel()
-	o, err := defaultOptions().with(strings.Fields("-mode rebuild -subjects stele -keys 300 -warmup 0 -duration 10ms"))
-	require.NoError(t, err)
-	cells, err := o.cells()
-	require.NoError(t, err)
 
-	r := newRun(cells[0], t.TempDir())
-	err = within(t.Context(), time.Minute, r.measure)
-	require.NoError(t, errors.Join(err, r.subject.Close()))
-	require.Positive(t, r.Extra["rebuild_s"])
+	for flags, figure := range map[string]string{
+		"-mode rebuild -subjects stele -keys 300":   "rebuild_s",
+		"-mode start -subjects stele":               "reopened_ms",
+		"-mode start -subjects nats-tcp -nodes 1":   "reopened_ms",
+		"-mode resize -subjects stele -nodes 1":     "remove_ms",
+		"-mode resize -subjects etcd-grpc -nodes 1": "remove_ms",
+	} {
+		t.Run(flags, func(t *testing.T) {
+			o, err := defaultOptions().with(strings.Fields(flags + " -warmup 0 -duration 10ms"))
+			require.NoError(t, err)
+			cells, err := o.cells()
+			require.NoError(t, err)
+
+			r := newRun(cells[0], t.TempDir())
+			err = within(t.Context(), time.Minute, r.measure)
+			require.NoError(t, errors.Join(err, r.stop()))
+			require.Positive(t, r.Extra[figure])
+		})
+	}
 }
 
 // TestSubjects runs each subject's modes briefly, one after another on one cluster.
 func TestSubjects(t *testing.T) {
 	t.Parallel()
 	for subject, sequence := range map[string]string{
-		"stele":          "group queue consume coldread produce keyed flood dedup propose put cas get grow transact-work keys snapshot live idle failover",
-		"nats-tcp":       "group queue consume produce live put cas transact transact-work",
+		"stele":          "group queue consume coldread tail seek produce keyed flood dedup propose put cas get watch grow transact-work keys snapshot live idle failover",
+		"nats-tcp":       "group queue consume tail seek produce live put cas transact transact-work",
 		"dragonboat-tcp": "produce",
 		"hraft-tcp":      "consume produce propose",
-		"etcd-grpc":      "consume produce put cas get grow",
+		"etcd-grpc":      "consume produce put cas get watch grow",
 	} {
 		t.Run(subject, func(t *testing.T) {
 			if subject != "stele" {
@@ -122,6 +135,7 @@ func TestSubjects(t *testing.T) {
 func TestAClientsLinksAreDelayed(t *testing.T) {
 	longtest.Skip(t)
 	const delay = 5 * time.Millisecond
+	unsupported := map[string][]string{"etcd-grpc": {"group", "queue", "tail", "seek"}, "nats-tcp -stale": {"watch"}}
 
 	for _, subject := range []string{"stele", "stele -prefetch 8", "nats-tcp -stale", "etcd-grpc"} {
 		t.Run(subject, func(t *testing.T) {
@@ -140,7 +154,7 @@ func TestAClientsLinksAreDelayed(t *testing.T) {
 				r := newRun(cells[0], first.dir)
 				r.subject = first.subject
 				err := within(t.Context(), time.Minute, func(ctx context.Context) error { return modes[mode](r, ctx) })
-				if subject == "etcd-grpc" && (mode == "group" || mode == "queue") {
+				if slices.Contains(unsupported[subject], mode) {
 					require.ErrorIs(t, err, errors.ErrUnsupported)
 					continue
 				}

@@ -29,7 +29,7 @@ func poll(ctx context.Context, interval time.Duration, done func() bool) error {
 // retry calls try, with a timeout for each attempt, until it succeeds or ctx ends.
 func retry(ctx context.Context, timeout time.Duration, try func(context.Context) error) error {
 	var last error
-	err := poll(ctx, 20*time.Millisecond, func() bool {
+	err := poll(ctx, time.Millisecond, func() bool {
 		last = within(ctx, timeout, try)
 		return last == nil
 	})

@@ -99,6 +99,12 @@ func markdown(all []*workload) string {
 			extra("Resident MiB", "rss_mib", 1), extra("Heap MiB", "heap_inuse_mib", 1)),
 		subjectTable("Restart", inModes(all, "restart"), extra("Close s", "close_s", 1),
 			extra("Open until the first acknowledgement, s", "restart_first_ack_s", 1), peak),
+		subjectTable("Starts", inModes(all, "start"), extra("New, until the first write, ms", "new_ms", 1),
+			extra("Close, ms", "close_ms", 1), extra("Reopened, until the first write, ms", "reopened_ms", 1)),
+		subjectTable("Resizing", inModes(all, "resize"), extra("From one node to three, ms", "grow_ms", 1),
+			extra("Removing a fourth, ms", "remove_ms", 1)),
+		rateTable("One write for many readers, writes per second", inModes(all, "watch", "tail"), p50, cpu),
+		rateTable("Seeks by time, per second", inModes(all, "seek"), p50, cpu),
 		problemTable(all),
 	} {
 		text.WriteString(t.String())

@@ -144,7 +144,7 @@ func (w *workload) modeTerms() []string {
 		terms = []string{size, partitions, count(w.Inflight, "caller")}
 	case "rebuild":
 		terms = []string{size, count(w.Inflight, "writer")}
-	case "get":
+	case "get", "watch", "tail":
 		terms = []string{w.Mode, size, count(w.Inflight, "reader")}
 	case "keys":
 		terms = []string{count(int(w.LoadBytes)/w.ValueSize, "key") + " with values of " + size}
@@ -164,7 +164,7 @@ func (w *workload) modeTerms() []string {
 		if w.Sync {
 			terms = append(terms, "separate Receive and Ack")
 		}
-	case "consume", "coldread", "restart", "mirror":
+	case "consume", "coldread", "restart", "mirror", "seek":
 		terms = []string{byteSize(w.LoadBytes) + " of " + size + " records", partitions}
 	case "failover":
 		terms = []string{"crash under load", partitions}
