@@ -222,7 +222,7 @@ func (s *story) rollBackSource(junk int) {
 
 func (s *story) restoreSource() {
 	s.settle()
-	time.Sleep(reportRetry + 3*standbyWait) // a stream that has not reported before the backup is copied again
+	time.Sleep(3 * standbyWait)
 	s.restored = true
 
 	if s.random.IntN(2) == 0 {

@@ -1,7 +1,6 @@
 package mirrorstate
 
 import (
-	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -44,7 +43,7 @@ type localSender struct{}
 
 // Changes reports whether r says more than a new contact and lag.
 func (r Report) Changes(stored Report) bool {
-	return r.Reason != stored.Reason || r.DivergedAt != stored.DivergedAt
+	return r.Reason != stored.Reason || r.DivergedAt != stored.DivergedAt || r.Reopened != stored.Reopened
 }
 
 // isDue reports whether a save includes c.
@@ -69,7 +68,6 @@ func (s *Server) serveReport(ctx context.Context, d *codec.Decoder, sender Strea
 
 	report := reports[0]
 	report.Contact = s.now()
-	report.Since = cmp.Or(s.withLastReport(find(s.leader, id)).Report.Since, report.Contact)
 	if urgent := s.hear(report, ctx.Value(localSender{}) == s.env.Meta); urgent {
 		if _, err := s.leader.Propose(ctx, encodeReports(report)); err != nil {
 			return Reply{}, err
@@ -107,7 +105,7 @@ func (s *Server) hearOldSender(id ID) {
 			Contact:    s.now(),
 			Lag:        LagUnknown,
 			DivergedAt: last.DivergedAt,
-			Since:      last.Since,
+			Reopened:   last.Reopened,
 		}
 	})
 }
@@ -141,7 +139,7 @@ func asReplaced(last Report) Report {
 		Lag:        LagUnknown,
 		Reason:     replaced,
 		DivergedAt: last.DivergedAt,
-		Since:      last.Since,
+		Reopened:   last.Reopened,
 	}
 }
 

@@ -12,7 +12,7 @@ import (
 // A sender may have no open port, so it tells partition 0 of its destination how each of its streams fares. Reports need
 // cluster version 11, and backups leave them out. See format.go for the notation.
 //
-//	report   contact (a varint) | lag + 1 | reason (1) | detail | epoch | offset | since (a varint)
+//	report   contact (a varint) | lag + 1 | reason (1) | detail | epoch | offset | reopened (1)
 //	command  version (1) | 6 (report) | count | each: stream ID (16) | report
 
 const (
@@ -49,16 +49,15 @@ type Report struct {
 	// DivergedAt, if not zero, is a mark whose last record the source was seen to lack. The stream must not continue there
 	// merely because the source has since removed the evidence.
 	DivergedAt ext.Mark
-	// Since is when the stream's first report arrived, in Unix ms, or 0; the leader sets it. It starts over if the source is
-	// forgotten, after which the stream may be that of another disk.
-	Since int64
+	// Reopened says that the stream was forgotten after it had diverged. A backup of its source may be of the other disk.
+	Reopened bool
 }
 
 func (r Report) append(b []byte) []byte {
 	b = binary.AppendVarint(b, r.Contact)
 	b = codec.AppendUvarints(b, r.Lag+1)
 	b = codec.AppendBytes(append(b, byte(r.Reason)), r.Detail)
-	return binary.AppendVarint(appendMark(b, r.DivergedAt), r.Since)
+	return codec.AppendBool(appendMark(b, r.DivergedAt), r.Reopened)
 }
 
 func readReport(d *codec.Decoder) (r Report) {
@@ -67,7 +66,7 @@ func readReport(d *codec.Decoder) (r Report) {
 	r.Reason = Reason(d.Byte())
 	r.Detail = d.String(MaxDetail)
 	r.DivergedAt = readMark(d)
-	r.Since = d.Varint()
+	r.Reopened = d.Bool()
 	return r
 }
 

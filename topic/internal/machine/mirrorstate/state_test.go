@@ -45,8 +45,8 @@ func samples(t testing.TB) [][]byte {
 }
 
 var (
-	stuck    = streamReport{shop.ID(), Report{Contact: 10, Lag: 11, Reason: Diverged, Detail: "detail", DivergedAt: shop.Mark.Mark, Since: 8}}
-	restored = Origin{Topic: storage.Incarnation{12}, End: ext.Mark{Epoch: 13, Offset: 14}, Taken: 9}
+	stuck    = streamReport{shop.ID(), Report{Contact: 10, Lag: 11, Reason: Diverged, Detail: "detail", DivergedAt: shop.Mark.Mark, Reopened: true}}
+	restored = Origin{Topic: storage.Incarnation{12}, End: ext.Mark{Epoch: 13, Offset: 14}}
 )
 
 func samplesOfVersion11(t testing.TB) [][]byte {
