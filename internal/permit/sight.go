@@ -29,8 +29,8 @@ const (
 	// seesAllFor is how long Authorize is not asked again about a user who sees everything. That is the ordinary client, which
 	// asks for metadata every few seconds, and the function may be costly or log each denial.
 	seesAllFor = time.Minute
-	// topicsPerRun is how many topics share a goroutine, and the patience for one call of Authorize.
-	topicsPerRun = 32
+	// runLength is for how long one goroutine begins further calls of Authorize. Those calls share the patience for one.
+	runLength = patience / 20
 )
 
 // sights remembers the sights of users. The zero value is empty. It is safe for concurrent use.
@@ -126,12 +126,15 @@ func (g *Gate) seesAnyTopic(ctx context.Context, user string, meta *metastore.St
 // Visible returns those of some topics that a user with SeesOwn gets. An error has the outcome Retry.
 func (g *Gate) Visible(ctx context.Context, user string, meta *metastore.Store, topics []*metastore.Topic) ([]*metastore.Topic, error) {
 	var visible []*metastore.Topic
-	for some := range slices.Chunk(topics, topicsPerRun) {
-		var found []*metastore.Topic // an abandoned run keeps writing to it
+	for len(topics) > 0 {
+		// An abandoned run keeps writing to these.
+		var found []*metastore.Topic
+		rest := topics
+
 		_, err := g.run(ctx, user, func(ctx context.Context) bool {
-			for _, t := range some {
-				if g.sees(ctx, user, meta, t) {
-					found = append(found, t)
+			for began := time.Now(); len(rest) > 0 && time.Since(began) < runLength; rest = rest[1:] {
+				if g.sees(ctx, user, meta, rest[0]) {
+					found = append(found, rest[0])
 				}
 			}
 			return true
@@ -139,7 +142,9 @@ func (g *Gate) Visible(ctx context.Context, user string, meta *metastore.Store, 
 		if err != nil {
 			return nil, undecided(err)
 		}
+
 		visible = append(visible, found...)
+		topics = rest
 	}
 	return visible, nil
 }
@@ -185,7 +190,7 @@ func (g *Gate) admitSight(ctx context.Context, n *Needs) error {
 
 // DenyWithoutRule is Deny for a user with SeesNothing.
 func (g *Gate) DenyWithoutRule(user string) error {
-	return g.Deny(auth.Access{User: user, Via: auth.Client}, "the cluster's access rules have no line for this user")
+	return g.Deny(auth.Access{User: user, Via: auth.Client}, "the cluster's access rules have no line for this user, or lock it out")
 }
 
 func describeCluster(user string) auth.Access {

@@ -194,6 +194,30 @@ func TestAFunctionMayFallBackOnASlowLookup(t *testing.T) {
 	}
 }
 
+func TestADeviceConnectsAlthoughEachDenialIsSlow(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		c := start(t, setup{}, 1)
+		for i := range 40 {
+			c.Create(fmt.Sprint("topic-", i), stele.TopicConfig{})
+		}
+		c.Create("sales", stele.TopicConfig{})
+
+		rules := must(auth.ParseRules(fleetRules))
+		c.authorize(func(ctx context.Context, a auth.Access) bool {
+			if rules.Authorize(ctx, a) {
+				return true
+			}
+			_ = clock.Sleep(ctx, 20*time.Millisecond, nil)
+			return false
+		})
+
+		n, err := stele.Connect(c.Within(20*time.Second), c.config("worker"))
+		require.NoError(t, err)
+		defer n.Abort()
+		require.Equal(t, []string{"sales"}, known(n))
+	})
+}
+
 func TestAUserThatIsLockedOutCannotConnectWhileALookupHangs(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		c := start(t, setup{}, 1)
@@ -217,7 +241,7 @@ func TestAUserWithoutARuleIsRefusedAtOnce(t *testing.T) {
 		began := time.Now()
 		_, err := stele.Connect(c.Ctx, cfg)
 		require.ErrorAs(c, err, new(*stele.DeniedError))
-		require.ErrorContains(c, err, `user "worker", reason "the cluster's access rules have no line for this user"`)
+		require.ErrorContains(c, err, `user "worker", reason "the cluster's access rules have no line for this user, or lock it out"`)
 		require.Equal(c, stele.OutcomeRefused, stele.OutcomeOf(err))
 		require.Less(c, time.Since(began), 500*time.Millisecond)
 
