@@ -16,6 +16,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/archive"
 	"github.com/stelelog/stele/topic/backup"
 )
@@ -174,6 +175,30 @@ func TestADestinationOnAnOlderDiskGetsWhatItLacks(t *testing.T) {
 			})
 		})
 	}
+}
+
+// An idle single node adds an entry to its metadata only once an hour, so it would not reach the client's index by itself.
+func TestAClientThatIsAheadOfASingleNodeIsServedAgain(t *testing.T) {
+	run(t, func(w *world) {
+		centre, save := w.rollBack()
+		client, err := stele.Connect(centre.Ctx, centre.clientConfig())
+		require.NoError(w, err)
+		defer client.Abort()
+
+		restore := save()
+		for i := range 20 {
+			_, err := client.CreateTopic(centre.Ctx, fmt.Sprint("lost-", i), one)
+			require.NoError(w, err)
+		}
+		restore()
+
+		began := time.Now()
+		virtual.Until(time.Hour, time.Second, func() bool {
+			_, err := client.ListTopics(centre.Within(10 * time.Second))
+			return err == nil
+		})
+		require.Less(w, time.Since(began), time.Minute, "each of the client's requests adds an entry")
+	})
 }
 
 func TestASourceOnAnOlderDiskStops(t *testing.T) {
