@@ -135,7 +135,10 @@ func (r *Rules) add(line int, fields []string) *RuleError {
 		case op == Manage || op == view || op == mirror || slices.Contains(dataOperations, op):
 			operations = append(operations, op)
 		default:
-			return &RuleError{Value: string(op), Allowed: "describe, view, read, write, mirror, create, alter, delete, all, backup or manage; or none alone"}
+			return &RuleError{
+				Value:   string(op),
+				Allowed: "describe, view, read, write, mirror, create, alter, delete, all, backup or manage; or none alone",
+			}
 		}
 	}
 

@@ -267,7 +267,8 @@ func (c command) encode() []byte {
 		return appendList(codec.AppendUvarints(b, c.now), c.topics, Topic.append)
 	case opFireAll:
 		b = appendList(codec.AppendUvarints(b, c.now), c.topics, Topic.append)
-		return appendList(codec.AppendUvarints(b, c.wall), c.named, func(s slot, b []byte) []byte { return codec.AppendUvarints(b, s.due, s.serial) })
+		appendSlot := func(s slot, b []byte) []byte { return codec.AppendUvarints(b, s.due, s.serial) }
+		return appendList(codec.AppendUvarints(b, c.wall), c.named, appendSlot)
 	case opPut:
 		return appendList(codec.AppendBool(codec.AppendUvarints(b, c.wall), c.ifAbsent), c.items, Item.appendWithRule)
 	case opRecur, opRecurInGaps:
