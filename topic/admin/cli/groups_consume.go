@@ -1,8 +1,8 @@
 package cli
 
 import (
+	"bytes"
 	"context"
-	"encoding/json"
 	"fmt"
 	"io"
 	"net/http"
@@ -27,7 +27,8 @@ type groupMember struct {
 // A recordBatch holds the records that the node commits together, once the command has confirmed their ID.
 type recordBatch struct {
 	id      string
-	records []api.RecordLine
+	records int
+	output  bytes.Buffer // their lines
 }
 
 // joinGroup makes a request that lasts as long as a membership, and prints its records.
@@ -49,12 +50,12 @@ func (f *flags) joinGroup(ctx context.Context, c *client.Client, group, action s
 	defer response.Body.Close()
 
 	// The response is read in the background, so that its end also ends the attempts to confirm a batch.
-	batches := make(chan recordBatch)
+	batches := make(chan *recordBatch)
 	var ending error
 	go func() {
 		defer close(batches)
 		defer cancel()
-		ending = readBatches(stream, response.Body, batches)
+		ending = readBatches(stream, response.Body, f.json(), batches)
 	}()
 
 	for batch := range batches {
@@ -79,53 +80,43 @@ func retryIfOutdated(err error, addr string) error {
 
 // readBatches passes on the batches of a response, and returns the error that has ended the response.
 // It passes on only whole batches, so that slow output cannot make the node's writes time out.
-func readBatches(ctx context.Context, response io.Reader, batches chan<- recordBatch) error {
-	var records []api.RecordLine
-	for d := json.NewDecoder(response); ; {
-		var line struct {
-			api.RecordLine
-			api.BatchLine
-			Error         *string `json:"error"`
-			Outcome, Code string
-		}
-		switch err := d.Decode(&line); {
+func readBatches(ctx context.Context, response io.Reader, asJSON bool, batches chan<- *recordBatch) error {
+	records := api.NewRecordReader(response)
+	var record api.RawRecord
+	for batch := new(recordBatch); ; {
+		control, err := nextRecord(records, &record)
+		switch {
 		case err != nil:
-			return fmt.Errorf("read the response: %w", noEOF(err))
-		case line.Error != nil && *line.Error == "":
-			return nil
-		case line.Error != nil:
-			return &client.RemoteError{
-				Outcome:  client.ParseOutcome(line.Outcome),
-				Text:     *line.Error,
-				Answered: true,
-				Code:     line.Code,
-			}
-		case line.Batch == "":
-			records = append(records, line.RecordLine)
+			return fmt.Errorf("read the response: %w", err)
+		case control == nil:
+			_ = showRecord(&batch.output, &record, asJSON) // a buffer does not fail
+			batch.records++
 			continue
+		case control.Batch == "":
+			return control.err()
 		}
 
+		batch.id = control.Batch
+		size := batch.output.Len()
 		select {
-		case batches <- recordBatch{line.Batch, records}:
-			records = nil
+		case batches <- batch:
+			batch = new(recordBatch)
+			batch.output.Grow(size) // the next batch is usually as large
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 	}
 }
 
-// printBatch prints a batch without buffering, and then confirms it. stream ends with the membership.
-func (f *flags) printBatch(stream context.Context, m groupMember, batch recordBatch) error {
-	out := f.io.records(f.json())
-	for _, r := range batch.records {
-		if err := f.showRecord(out, r); err != nil {
-			return err
-		}
+// printBatch prints a batch, and confirms it once the output has taken all of it. stream ends with the membership.
+func (f *flags) printBatch(stream context.Context, m groupMember, batch *recordBatch) error {
+	if _, err := batch.output.WriteTo(f.io.records(f.json())); err != nil {
+		return err
 	}
 
 	// If the membership has ended, the last line of its response has the outcome.
 	if err := m.confirm(stream, batch.id); err != nil && stream.Err() == nil {
-		return fmt.Errorf("the last %s may be delivered again: %w", api.Plural(len(batch.records), "record", "records"), err)
+		return fmt.Errorf("the last %s may be delivered again: %w", api.Plural(batch.records, "record", "records"), err)
 	}
 	return nil
 }

@@ -3,6 +3,7 @@
 package cli
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"io"
@@ -44,19 +45,22 @@ func (o operator) committed() (n int) {
 	return n
 }
 
-// A failingOutput takes some writes, and then calls last and fails.
+// A failingOutput takes some lines, and then calls last and fails.
 type failingOutput struct {
-	writes int
-	last   func()
+	lines int
+	last  func()
 }
 
-func (w *failingOutput) Write(p []byte) (int, error) {
-	if w.writes == 0 {
-		w.last()
-		return 0, io.ErrClosedPipe
+func (w *failingOutput) Write(p []byte) (n int, _ error) {
+	for line := range bytes.Lines(p) {
+		if w.lines == 0 {
+			w.last()
+			return n, io.ErrClosedPipe
+		}
+		w.lines--
+		n += len(line)
 	}
-	w.writes--
-	return len(p), nil
+	return n, nil
 }
 
 func TestGroupConsumeCommitsOnlyWhatItHasWritten(t *testing.T) {
@@ -68,7 +72,7 @@ func TestGroupConsumeCommitsOnlyWhatItHasWritten(t *testing.T) {
 			defer interrupt()
 
 			const written = 1680
-			out := &failingOutput{writes: written, last: func() {
+			out := &failingOutput{lines: written, last: func() {
 				time.Sleep(200 * time.Millisecond) // the pipe is slow, so a node that does not wait gets ahead
 				if ending == "interrupt" {
 					interrupt()

@@ -30,8 +30,8 @@ func (s *shownRecords) offline(ctx context.Context, dir string, source stele.Qua
 			if err != nil {
 				return err
 			}
-			l := api.LineOf(source.Partition, record.Offset, &record.Record)
-			if !s.line(&l) {
+			raw := api.RawOf(source.Partition, record.Offset, &record.Record)
+			if !s.line(&raw) {
 				break
 			}
 		}

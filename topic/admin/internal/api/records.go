@@ -20,10 +20,34 @@ type RecordLine struct {
 
 // LineOf returns the line of a record.
 func LineOf(partition uint32, at stele.Offset, r *stele.Record) RecordLine {
-	l := RecordLine{Partition: partition, Offset: int64(at), Timestamp: r.Timestamp.UnixMilli()}
+	return RawOf(partition, at, r).Line()
+}
+
+// Line returns the line of r.
+func (r RawRecord) Line() RecordLine {
+	l := RecordLine{Partition: r.Partition, Offset: r.Offset, Timestamp: r.Timestamp}
 	l.Key, l.Key64 = TextOrBytes(r.Key)
 	l.Value, l.Value64 = TextOrBytes(r.Value)
 	return l
+}
+
+// Raw is the inverse of RawRecord.Line.
+func (l RecordLine) Raw() RawRecord {
+	return RawRecord{
+		Partition: l.Partition,
+		Offset:    l.Offset,
+		Timestamp: l.Timestamp,
+		Key:       bytesOf(l.Key, l.Key64),
+		Value:     bytesOf(l.Value, l.Value64),
+	}
+}
+
+// bytesOf is the inverse of TextOrBytes.
+func bytesOf(text *string, b []byte) []byte {
+	if text != nil {
+		return []byte(*text)
+	}
+	return b
 }
 
 // LastLine ends an answer of records.

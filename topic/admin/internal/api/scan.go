@@ -1,6 +1,12 @@
 package api
 
-import "github.com/stelelog/stele"
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+
+	"github.com/stelelog/stele"
+)
 
 // OffsetRange is stele.OffsetRange with JSON names.
 type OffsetRange struct {
@@ -15,4 +21,29 @@ type ScanPage struct {
 	More    bool         `json:"more"`
 	// Interrupted says that the timeout or an error has ended the page early, as when a partition is offline.
 	Interrupted bool `json:"interrupted,omitempty"`
+}
+
+// ReadPage reads a response of scan, and calls each for its records in either form. A record is valid only
+// during that call. Packed records precede the line of the page, whose Records are then empty.
+func ReadPage(body io.Reader, each func(*RawRecord)) (page ScanPage, err error) {
+	records := NewRecordReader(body)
+	var record RawRecord
+	line, err := records.Next(&record)
+	for ; err == nil && line == nil; line, err = records.Next(&record) {
+		each(&record)
+	}
+
+	// A line without its line feed is either whole JSON, or has been cut off.
+	if err != nil && !json.Valid(line) {
+		return page, err
+	}
+	if err := json.Unmarshal(line, &page); err != nil {
+		return page, fmt.Errorf("%w: %w", ErrMalformed, err)
+	}
+
+	for _, l := range page.Records {
+		record = l.Raw()
+		each(&record)
+	}
+	return page, nil
 }

@@ -52,11 +52,22 @@ type Op struct {
 	local  bool                                                    // it is served before the node has joined
 	in     reflect.Type
 	call   func(*Server, context.Context, any) (any, error)
-	stream func(*Server, context.Context, http.ResponseWriter, *http.Request, any) error
+	stream streamFunc
+	packed streamFunc                 // see packedBy
 	plain  func(*Server) http.Handler // takes any parameters
 
 	namesAll  bool // see namingAll
 	unaudited bool // see withoutAudit
+}
+
+// A streamFunc performs an operation, and writes its response. It receives the result of Parse.
+type streamFunc func(*Server, context.Context, http.ResponseWriter, *http.Request, any) error
+
+// streamOf adapts a function that takes the operation's input.
+func streamOf[In any](serve func(*Server, context.Context, http.ResponseWriter, *http.Request, In) error) streamFunc {
+	return func(s *Server, ctx context.Context, w http.ResponseWriter, r *http.Request, in any) error {
+		return serve(s, ctx, w, r, *in.(*In))
+	}
 }
 
 // withoutAudit leaves a frequent step of another, audited operation out of the audit log. A denial is still logged.
@@ -163,6 +174,12 @@ func (t typed[In, Out]) command(name string, print func(io.Writer, In, Out)) typ
 	return t
 }
 
+// packedBy declares the function that responds instead if the caller gets packed records.
+func (t typed[In, Out]) packedBy(serve func(*Server, context.Context, http.ResponseWriter, *http.Request, In) error) typed[In, Out] {
+	t.o.packed = streamOf(serve)
+	return t
+}
+
 func (o *Op) status(code int) *Op       { o.Status = code; return o }
 func (o *Op) confirm(param string) *Op  { o.Confirm = param; return o }
 func (o *Op) form(back string) *Op      { o.Form = &Form{Back: back}; return o }
@@ -180,9 +197,7 @@ func streaming[In any](
 ) *Op {
 	o := newOp[In](name, route, access, text)
 	o.Produces = media
-	o.stream = func(s *Server, ctx context.Context, w http.ResponseWriter, r *http.Request, in any) error {
-		return serve(s, ctx, w, r, *in.(*In))
-	}
+	o.stream = streamOf(serve)
 	return o
 }
 
@@ -228,6 +243,10 @@ func (s *Server) serve(o *Op, w http.ResponseWriter, r *http.Request) error {
 	if o.stream != nil {
 		w.Header().Set("X-Accel-Buffering", "no") // or nginx holds records back until its buffer is full
 		return s.Stream(w, r, o, values)
+	}
+
+	if o.packed != nil && s.packs(r) {
+		return s.streamWith(o.packed, w, r, o, values)
 	}
 
 	result, effect, err := s.CallWithEffect(w, r, o, values)
@@ -289,7 +308,11 @@ func (s *Server) CallWithEffect(
 
 // Stream performs a streaming operation for the user of r.
 func (s *Server) Stream(w http.ResponseWriter, r *http.Request, o *Op, values url.Values) error {
-	return s.perform(w, r, o, values, func(ctx context.Context, in any, _ *api.Effect) error { return o.stream(s, ctx, w, r, in) })
+	return s.streamWith(o.stream, w, r, o, values)
+}
+
+func (s *Server) streamWith(serve streamFunc, w http.ResponseWriter, r *http.Request, o *Op, values url.Values) error {
+	return s.perform(w, r, o, values, func(ctx context.Context, in any, _ *api.Effect) error { return serve(s, ctx, w, r, in) })
 }
 
 // perform checks access and input, and calls do between two audit entries.

@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"io"
+	"net/http"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/topic/admin/internal/api"
@@ -33,8 +34,26 @@ type scanIn struct {
 }
 
 func (s *Server) scan(ctx context.Context, in scanIn) (api.ScanPage, error) {
-	page := api.ScanPage{Records: []api.RecordLine{}}
-	size := 0
+	lines := []api.RecordLine{}
+	page, err := s.readPage(ctx, in, func(r api.RawRecord) { lines = append(lines, r.Line()) })
+	page.Records = lines
+	return page, err
+}
+
+// scanPacked sends the records of a page while it reads them, and then a line with the rest of the page.
+func (s *Server) scanPacked(ctx context.Context, w http.ResponseWriter, r *http.Request, in scanIn) error {
+	out := s.newRecordWriter(w, r)
+	page, err := s.readPage(ctx, in, out.raw)
+	if err != nil {
+		return err
+	}
+
+	out.line(page)
+	return sent(out.send())
+}
+
+// readPage calls each for the records of a page, and returns the page without them. It fails only before the first record.
+func (s *Server) readPage(ctx context.Context, in scanIn, each func(api.RawRecord)) (page api.ScanPage, err error) {
 	reader, err := s.node.NewTopicReader(ctx, stele.TopicReaderConfig{
 		Topics:    []string{in.Topic},
 		Cursor:    stele.Cursor(in.Cursor),
@@ -45,18 +64,19 @@ func (s *Server) scan(ctx context.Context, in scanIn) (api.ScanPage, error) {
 	}
 	defer reader.Close()
 
+	var records, size int
 	for record, err := range reader.Records(ctx) {
 		if err == nil {
-			line := api.LineOf(record.Partition, record.Offset, &record.Record)
-			page.Records = append(page.Records, line)
+			each(api.RawOf(record.Partition, record.Offset, &record.Record))
+			records++
 			size += record.Size()
-		} else if len(page.Records) == 0 {
+		} else if records == 0 {
 			return page, err
 		}
 
 		// After an error, the records so far are still a page, and the next request continues from there.
 		page.Interrupted = err != nil
-		if page.More = err != nil || len(page.Records) == pageRecords || size >= pageBytes; page.More {
+		if page.More = err != nil || records == pageRecords || size >= pageBytes; page.More {
 			break
 		}
 	}

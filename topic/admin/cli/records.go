@@ -1,0 +1,96 @@
+package cli
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/topic/admin/internal/api"
+	"github.com/stelelog/stele/topic/admin/internal/client"
+)
+
+// This file reads the responses that stream records, and prints records.
+
+// A controlLine is a line of such a response that is no record.
+type controlLine struct {
+	api.BatchLine
+	Next          *int64  `json:"next"`  // in the last line of a partition's records
+	Error         *string `json:"error"` // in the last line; a group's is empty on success
+	Outcome, Code string
+}
+
+// err returns the error that the line reports, or nil.
+func (l *controlLine) err() error {
+	if l.Error == nil || *l.Error == "" {
+		return nil
+	}
+	return &client.RemoteError{
+		Outcome:  client.ParseOutcome(l.Outcome),
+		Text:     *l.Error,
+		Answered: true,
+		Code:     l.Code,
+	}
+}
+
+// nextRecord reads a record in either form, which is valid until the next call. If a control line comes
+// next, it returns that instead.
+func nextRecord(from *api.RecordReader, record *api.RawRecord) (*controlLine, error) {
+	text, err := from.Next(record)
+	if err != nil || text == nil {
+		return nil, noEOF(err)
+	}
+
+	var line struct {
+		api.RecordLine
+		controlLine
+	}
+	if err := json.Unmarshal(text, &line); err != nil {
+		return nil, fmt.Errorf("%w: %w", api.ErrMalformed, err)
+	}
+	if line.Batch != "" || line.Next != nil || line.Error != nil {
+		return &line.controlLine, nil
+	}
+
+	*record = line.Raw()
+	return nil, nil
+}
+
+// noEOF names the end of a stream that has no last line.
+func noEOF(err error) error {
+	if err == io.EOF {
+		return io.ErrUnexpectedEOF
+	}
+	return err
+}
+
+// brokenResponse describes an error in reading the response to a request that changes nothing.
+func brokenResponse(addr string, err error) error {
+	if errors.Is(err, api.ErrMalformed) {
+		return &client.RemoteError{
+			Outcome:  stele.OutcomeRefused,
+			Text:     fmt.Sprintf("the answer of %s: %v", addr, err),
+			Answered: true,
+		}
+	}
+	return &client.RemoteError{Outcome: stele.OutcomeRetry, Text: fmt.Sprintf("%s: %v", addr, noEOF(err))}
+}
+
+// A lineBuffer is a *bytes.Buffer or a *bufio.Writer.
+type lineBuffer interface {
+	io.Writer
+	io.ByteWriter
+}
+
+// showRecord prints a line with a record's value, or with the record as JSON.
+func showRecord(w lineBuffer, r *api.RawRecord, asJSON bool) error {
+	if asJSON {
+		return writeLine(w, r.Line())
+	}
+
+	if _, err := w.Write(r.Value); err != nil {
+		return err
+	}
+	return w.WriteByte('\n')
+}
