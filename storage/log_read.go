@@ -118,7 +118,7 @@ func (r *readOp) before(f *FrameView) bool {
 // run performs the read. after reports whether a frame boundary is past the start of the first
 // requested frame.
 func (r *readOp) run(after func(waypoint) bool) error {
-	k := sort.Search(len(r.segments), func(k int) bool { return after(r.segments[k].first) }) - 1
+	k := r.segmentBefore(after)
 	kept := len(r.buf)
 	for {
 		err := r.readSegment(k, after)
@@ -138,6 +138,11 @@ func (r *readOp) run(after func(waypoint) bool) error {
 	}
 }
 
+// segmentBefore returns the number of the last segment for whose start after is false.
+func (r *readOp) segmentBefore(after func(waypoint) bool) int {
+	return sort.Search(len(r.segments), func(k int) bool { return after(r.segments[k].first) }) - 1
+}
+
 func (r *readOp) readSegment(k int, after func(waypoint) bool) error {
 	s := r.segments[k]
 	hd, end, err := r.pin(k)
@@ -148,12 +153,8 @@ func (r *readOp) readSegment(k int, after func(waypoint) bool) error {
 
 	at, exact := r.log.hints.take(s, r.skipTo, r.from)
 	if !exact {
-		at = s.lookup(after, end)
-		atTarget := at.index == r.from || (r.from == 0 && at.offset == r.skipTo)
-		if !atTarget {
-			if at, err = s.walk(&hd, at, end, r.before); err != nil {
-				return err
-			}
+		if at, err = r.locate(&hd, after, end); err != nil {
+			return err
 		}
 	}
 
@@ -173,6 +174,21 @@ func (r *readOp) readSegment(k int, after func(waypoint) bool) error {
 	}
 	r.log.hints.add(s, at)
 	return nil
+}
+
+// locate returns the position of the first requested frame, or of an earlier frame without records.
+func (r *readOp) locate(hd *segmentReader, after func(waypoint) bool, end int64) (waypoint, error) {
+	s := hd.seg
+	at := s.closerPoint(s.lookup(after, end), after)
+	if at.index == r.from || (r.from == 0 && at.offset == r.skipTo) {
+		return at, nil
+	}
+
+	found, err := s.walk(hd, at, end, r.before)
+	if err == nil && found != at {
+		s.noteWalk(found)
+	}
+	return found, err
 }
 
 // pin returns a reader of segment k, to be closed, and where its frames end.

@@ -47,6 +47,7 @@ type segment struct {
 		unsaved []waypoint // not in the index file yet
 		loaded  bool       // the index file was read, or there is none
 		hinted  bool       // some points are from the index file
+		walked  []waypoint // where the latest walks of readers ended, oldest first
 	}
 }
 
@@ -156,11 +157,11 @@ func (s *segment) readAt(f io.ReaderAt, b []byte, pos int64) error {
 	}
 }
 
-// walkChunk is how much a walk reads at a time.
+// walkChunk is how much a walk reads at a time. It begins with minRead, because many walks are short.
 const walkChunk = 32 << 10
 
 // walk visits the frame headers from p to end until visit returns false, and returns the
-// position at which it stopped.
+// position at which it stopped. A frame's Payload is unverified, and may end after r.peek bytes.
 func (s *segment) walk(r *segmentReader, p waypoint, end int64, visit func(*FrameView) bool) (waypoint, error) {
 	chunk := s.log.logs.getBuffer(walkChunk)
 	defer s.log.logs.putBuffer(chunk)
@@ -168,9 +169,11 @@ func (s *segment) walk(r *segmentReader, p waypoint, end int64, visit func(*Fram
 	var b []byte // the rest of the chunk, starting at p.pos
 	last := p.pos
 	var frame FrameView // escapes to visit, so all headers share one
+	readSize := int64(minRead)
 	for p.pos < end {
-		if len(b) < frameHeader {
-			b = (*chunk)[:min(walkChunk, end-p.pos)]
+		if int64(len(b)) < min(int64(frameHeader+r.peek), end-p.pos) {
+			b = (*chunk)[:min(readSize, end-p.pos)]
+			readSize = walkChunk
 			if err := r.readAt(b, p.pos); err != nil {
 				return p, err
 			}
@@ -192,10 +195,13 @@ func (s *segment) walk(r *segmentReader, p waypoint, end int64, visit func(*Fram
 			s.addPoint(p)
 			last = p.pos
 		}
+
+		inChunk := min(len(b), frameHeader+size)
+		frame.Payload = b[frameHeader:inChunk]
 		if !visit(&frame) {
 			return p, nil
 		}
-		b = b[min(len(b), frameHeader+size):]
+		b = b[inChunk:]
 		p = p.advance(&frame, size)
 	}
 	return p, nil
@@ -222,6 +228,36 @@ func (s *segment) pointBefore(after func(waypoint) bool) (at, next waypoint, has
 		return points[max(i-1, 0)], points[i], true
 	}
 	return points[i-1], waypoint{}, false
+}
+
+// maxWalked bounds the ends of walks that a segment remembers, to 2 KiB.
+const maxWalked = 64
+
+// noteWalk remembers where a walk ended. A reader that uses a hint moves it on, so each further reader at the
+// same place would otherwise repeat the walk from the sparse index.
+func (s *segment) noteWalk(p waypoint) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if slices.Contains(s.mu.walked, p) {
+		return // or concurrent readers would displace all others with one position
+	}
+
+	if len(s.mu.walked) == maxWalked {
+		s.mu.walked = slices.Delete(s.mu.walked, 0, 1)
+	}
+	s.mu.walked = append(s.mu.walked, p)
+}
+
+// closerPoint returns the last position for which after is false, among at and the ends of recent walks.
+func (s *segment) closerPoint(at waypoint, after func(waypoint) bool) waypoint {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, p := range slices.Backward(s.mu.walked) {
+		if p.pos > at.pos && !after(p) {
+			at = p
+		}
+	}
+	return at
 }
 
 // addPoint inserts a sparse index entry. It never overwrites elements, because readers may hold
@@ -334,6 +370,7 @@ func (s *segment) forgetIndex() bool {
 	hinted := s.mu.hinted
 	if hinted {
 		s.mu.points = []waypoint{s.first}
+		s.mu.walked = nil
 		s.mu.hinted = false
 	}
 	return hinted
@@ -345,6 +382,7 @@ type segmentReader struct {
 	seg      *segment
 	handle   *handle
 	fromFile int64 // bytes read from the file
+	peek     int   // bytes of each payload that a walk must read
 	byIndex  bool  // the read is for raft or a state machine, not a consumer
 	uncached bool  // read written bytes from the file even if they are in memory
 }

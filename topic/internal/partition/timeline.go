@@ -2,7 +2,6 @@ package partition
 
 import (
 	"errors"
-	"fmt"
 	"time"
 
 	"github.com/stelelog/stele/storage"
@@ -214,33 +213,19 @@ func StampOf(t time.Time) int64 {
 }
 
 // offsetSince returns the first offset in [start, end) appended at or after stamp, or end.
-// There is no time index to maintain: it is a binary search that reads one frame per step.
+// There is no time index to maintain: it is a binary search over the headers of batches.
 func (p *Partition) offsetSince(stamp int64, start, end storage.Offset) (storage.Offset, error) {
 	if p.Compacted() {
 		_, found, err := p.searchCompacted(stamp, start, end)
 		return found, err
 	}
 
-	var buf []byte
-	for start < end {
-		middle := start + (end-start)/2
-		read, err := p.group.Log().ReadAt(middle, 1, buf[:0])
-		buf = read.Buf
-		if err != nil {
-			return 0, p.fetchError(err, middle, end)
-		}
-		frame := firstData(read.Frames)
-		if frame == nil {
-			return 0, p.fetchError(fmt.Errorf("no records at offset %d, below the high watermark", middle), middle, end)
-		}
-
-		if batch.Of(frame.Payload).Stamp() < stamp {
-			start = frame.BaseOffset + storage.Offset(frame.Count)
-		} else {
-			end = min(end, max(start, frame.BaseOffset))
-		}
+	reached := func(payload []byte) bool { return batch.Of(payload).Stamp() >= stamp }
+	at, err := p.group.Log().Search(start, end, batch.HeaderSize, reached)
+	if err != nil {
+		return 0, p.fetchError(err, start, end)
 	}
-	return start, nil
+	return at, nil
 }
 
 // firstData returns the first frame with records, or nil.
