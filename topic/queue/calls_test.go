@@ -22,6 +22,8 @@ import (
 type tap struct {
 	transport.Transport
 	calls  atomic.Int64
+	bytes  atomic.Int64 // of responses
+	delay  atomic.Int64 // added to each request, in nanoseconds
 	gate   atomic.Pointer[chan struct{}]
 	silent atomic.Pointer[string] // an address that never answers
 }
@@ -36,7 +38,9 @@ func (t *tap) Call(ctx context.Context, addr, method string, request []byte) ([]
 	}
 	t.calls.Add(1)
 	gate := t.gate.Swap(nil)
+	time.Sleep(time.Duration(t.delay.Load()))
 	response, err := t.Transport.Call(ctx, addr, method, request)
+	t.bytes.Add(int64(len(response)))
 	if gate != nil {
 		select {
 		case <-*gate:
@@ -51,6 +55,18 @@ func (t *tap) hold() (release func()) {
 	gate := make(chan struct{})
 	t.gate.Store(&gate)
 	return func() { close(gate) }
+}
+
+// onClient returns a copy of f that uses a new client, and the client's tap.
+func (f *fixture) onClient(c *topictest.Cluster) (*fixture, *tap) {
+	t := new(tap)
+	client := *f
+	client.use(c.Connect(func(cfg *stele.ClientConfig) {
+		t.Transport = cfg.Transport
+		cfg.Transport = t
+	}))
+	t.calls.Store(0)
+	return &client, t
 }
 
 // withRemoteLeader runs test on a node that does not lead the only partition, which

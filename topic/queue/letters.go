@@ -64,10 +64,18 @@ func (m *mailbox) list(ctx context.Context, all bool, yield func(DeadLetter) boo
 	if !all {
 		skip = m.settledEverywhere(ctx)
 	}
+
+	unread := 0 // the partitions whose ledgers were not known at their first letter
 	return m.scan(ctx, skip, func(v *topic.View) (more bool, _ error) {
 		p, ours := m.targetOf(v.Record())
 		if !ours {
 			return true, nil
+		}
+
+		if all && !m.targets[p].known {
+			if unread++; unread == singleReads+1 {
+				m.tryKnowAll(ctx)
+			}
 		}
 		if err := m.know(ctx, p); err != nil {
 			return false, err

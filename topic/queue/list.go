@@ -47,25 +47,23 @@ type Job struct {
 }
 
 // Jobs iterates over the jobs in a state without leasing them, by partition and offset. Jobs with
-// long delays follow the others of their partition, by time. It reads a page at a time, so it may
+// long delays follow the others of their partition, by time. It reads pages ahead of the caller, so it may
 // miss or repeat a job whose state changes meanwhile. An error ends the iteration.
 //
 // It needs cluster version 6. Errors include ErrNotFound, *metastore.InvalidError and
 // *metastore.ClusterVersionError.
 func (q *Queue) Jobs(ctx context.Context, state JobState) iter.Seq2[Job, error] {
 	return func(yield func(Job, error) bool) {
-		for cursor, more := "", true; more; more = cursor != "" {
-			page, err := q.list(ctx, string(state), cursor)
-			if err != nil {
-				yield(Job{}, err)
-				return
-			}
+		err := q.visitPages(ctx, state, "", func(page access.Page[Job]) bool {
 			for _, job := range page.Items {
 				if !yield(job, nil) {
-					return
+					return false
 				}
 			}
-			cursor = page.Next
+			return true
+		})
+		if err != nil {
+			yield(Job{}, err)
 		}
 	}
 }
@@ -81,35 +79,49 @@ const jobCursorFormat = "%d:%d:%d"
 func (c jobCursor) String() string { return fmt.Sprintf(jobCursorFormat, c.partition, c.Due, c.Offset) }
 
 // list returns the first page from a cursor on that has jobs, if any.
-func (q *Queue) list(ctx context.Context, state, cursor string) (page access.Page[Job], err error) {
+func (q *Queue) list(ctx context.Context, state, cursor string) (first access.Page[Job], err error) {
+	err = q.visitPages(ctx, JobState(state), cursor, func(page access.Page[Job]) bool {
+		first = page
+		return false
+	})
+	return first, err
+}
+
+// visitPages calls visit for each page from a cursor on that has jobs, until it returns false.
+func (q *Queue) visitPages(ctx context.Context, state JobState, cursor string, visit func(access.Page[Job]) bool) (err error) {
 	defer func() {
 		q.annotate(&err, "list")
 		err = unchanged(err)
 	}()
 
-	stage := slices.Index(stages, JobState(state))
+	stage := slices.Index(stages, state)
 	s := q.service
 	if stage < 0 {
-		return page, invalid.Field("state", state, "waiting, leased, delayed or failed")
+		return invalid.Field("state", string(state), "waiting, leased, delayed or failed")
 	}
 
 	var at jobCursor
 	if _, err := fmt.Sscanf(cursor, jobCursorFormat, &at.partition, &at.Due, &at.Offset); cursor != "" && (err != nil || at.Offset < 0) {
-		return page, invalid.Field("cursor", fmt.Sprintf("%.80q", cursor), "that of an earlier page")
+		return invalid.Field("cursor", fmt.Sprintf("%.80q", cursor), "that of an earlier page")
 	}
 
 	n, err := s.partitions(ctx, q.home)
 	if err != nil {
-		return page, err
+		return err
 	}
 	if err := s.env.Meta.Require(since.QueueFormat3); err != nil {
-		return page, err
+		return err
 	}
 
-	for int(at.partition) < n {
-		read, err := q.readJobs(ctx, stage, at)
+	r := pageReader{queue: q, stage: stage, first: at.partition, end: uint32(n)}
+	defer r.previewing.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+
+	for at.partition < r.end {
+		read, err := r.read(ctx, at)
 		if err != nil {
-			return page, err
+			return err
 		}
 
 		at.Slot = read.next
@@ -120,33 +132,15 @@ func (q *Queue) list(ctx context.Context, state, cursor string) (page access.Pag
 			continue
 		}
 
-		page.Items = read.jobs
-		page.Next = at.String()
+		page := access.Page[Job]{Items: read.jobs, Next: at.String()}
 		if read.next.Due == 0 { // the response lacks the slots of jobs on disk
 			page.After = func(j Job) string { return jobCursor{j.Partition, queuestate.Slot{Offset: j.Offset + 1}}.String() }
 		}
-		break
+		if !visit(page) {
+			break
+		}
 	}
-	return page, nil
-}
-
-func (q *Queue) readJobs(ctx context.Context, stage int, at jobCursor) (jobPage, error) {
-	from := queuestate.Item{Offset: at.Offset, Lease: queuestate.Token{Sequence: uint64(at.Due)}}
-	request := newRequest(queuestate.V2, q.partition(at.partition), stage, queuestate.Op{
-		Kind:  kindJobs,
-		Queue: q.id,
-		Items: []queuestate.Item{from},
-	})
-	request.Idempotent = true
-	response, err := q.service.host.Call(ctx, request)
-	if err != nil {
-		return jobPage{}, err
-	}
-	page, err := decodeJobPage(response)
-	for i := range page.jobs {
-		page.jobs[i].Partition = at.partition
-	}
-	return page, err
+	return nil
 }
 
 // A page of jobs ends at either limit.
@@ -194,6 +188,7 @@ func decodeJobPage(b []byte) (jobPage, error) {
 
 // A jobView is what the leader copies from its state for a page.
 type jobView struct {
+	from    queuestate.Slot
 	id      queuestate.Token
 	name    string
 	start   storage.Offset // of the log
@@ -218,6 +213,7 @@ func (s *server) listJobs(ctx context.Context, stage queuestate.Stage, op queues
 	var v jobView
 	err := s.viewQueue(op.Queue, func(q *queuestate.Queue, start, end storage.Offset) {
 		v = jobView{
+			from:    from,
 			id:      q.ID,
 			name:    q.Name,
 			start:   start,
@@ -246,7 +242,11 @@ func (s *server) listJobs(ctx context.Context, stage queuestate.Stage, op queues
 		return nil, err
 	}
 
-	page, err := s.buildJobPage(v, onDisk)
+	page, err := s.buildJobPage(v, onDisk, op.Wait == previewPage)
+
+	// Saying that this is the last page spares the caller a request for an empty one.
+	diskFollows := stage == queuestate.StageDelayed && v.shelf.Count > 0
+	page.more = page.more || len(v.entries) == pageJobs || (diskFollows && len(v.entries) > 0)
 	return page.encode(), err
 }
 
@@ -282,16 +282,18 @@ func (s *server) readShelf(ctx context.Context, shelf queuestate.Shelf, after qu
 	return entries, err
 }
 
-// buildJobPage adds their records to v's entries.
-func (s *server) buildJobPage(v jobView, onDisk bool) (page jobPage, err error) {
+// buildJobPage adds their records to v's entries. It sets page.more if some of those do not fit.
+func (s *server) buildJobPage(v jobView, onDisk, preview bool) (page jobPage, err error) {
 	var read *chunk
 	size := 0
+	page.next = v.from
 	for _, e := range v.entries {
 		if size >= pageBytes {
+			page.more = true
 			break
 		}
 
-		page.more = true
+		before := page.next
 		page.next = queuestate.Slot{Offset: e.Offset + 1}
 		if onDisk {
 			page.next = e.Slot
@@ -322,8 +324,12 @@ func (s *server) buildJobPage(v jobView, onDisk bool) (page jobPage, err error) 
 		if e.Due != 0 {
 			job.Until = v.origin.Add(duration(e.Due))
 		}
-		page.jobs = append(page.jobs, job)
+
 		size += job.Size()
+		if preview && size > previewBytes { // unlike other pages, a preview leaves out even a single large job
+			return jobPage{more: true, next: before, jobs: page.jobs}, nil
+		}
+		page.jobs = append(page.jobs, job)
 	}
 	return page, nil
 }

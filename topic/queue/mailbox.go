@@ -24,6 +24,9 @@ const (
 	lastRead  = 1 << 20
 )
 
+// singleReads is how many ledgers a listing of all letters reads one by one, before it reads the others concurrently.
+const singleReads = 2
+
 // A mailbox is one caller's view of a queue's dead letters.
 //
 // The dead-letter topic never changes. Instead each partition of the queue keeps a copystate.Ledger of the
@@ -253,9 +256,7 @@ func (m *mailbox) readMark(ctx context.Context, p uint32) (copystate.Ledger, err
 // settledEverywhere returns the offsets that hold no waiting letter according to all ledgers. If a partition
 // is slow to answer, it returns none, for that partition may have no letters to ask about.
 func (m *mailbox) settledEverywhere(ctx context.Context) copystate.Ranges {
-	ctx, cancel := clock.CancelAfter(ctx, patience)
-	defer cancel()
-	if m.marksOnly || m.offsets.From >= m.offsets.To || m.knowAll(ctx) != nil {
+	if m.offsets.From >= m.offsets.To || !m.tryKnowAll(ctx) {
 		return nil
 	}
 	common := copystate.Ranges{m.offsets}
@@ -263,6 +264,13 @@ func (m *mailbox) settledEverywhere(ctx context.Context) copystate.Ranges {
 		common = common.Intersect(t.Settled)
 	}
 	return common
+}
+
+// tryKnowAll reads the ledgers that arrive within patience, and reports whether all are known.
+func (m *mailbox) tryKnowAll(ctx context.Context) bool {
+	ctx, cancel := clock.CancelAfter(ctx, patience)
+	defer cancel()
+	return !m.marksOnly && m.knowAll(ctx) == nil
 }
 
 func (m *mailbox) knowAll(ctx context.Context) error {
