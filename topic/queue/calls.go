@@ -28,12 +28,21 @@ var errStalled = errors.New("the partition is slow to answer")
 type call struct {
 	acks  []queuestate.Item // at most queuestate.MaxUnsettled
 	limit int               // of records to lease; at most queuestate.MaxUnsettled
+	// ahead asks for a pair of jobs instead of one; see ahead.go. limit is then 1.
+	ahead bool
 	// patient marks the acknowledgement of a worker that has nothing else to do. It may wait for the next lease.
 	patient bool
 
 	done      chan struct{} // closed once reply is set
 	abandoned bool
 	reply
+}
+
+// A callBatch holds the calls that share a request, and their sums.
+type callBatch struct {
+	calls        []*call
+	acks         []queuestate.Item
+	limit, ahead int
 }
 
 type reply struct {
@@ -220,11 +229,11 @@ func (q *Queue) awaitAbandoned() {
 func (q *Queue) drive(p uint32, cq *callQueue) {
 	for {
 		q.gather(p, cq)
-		calls, acks, limit := q.dequeue(p, cq)
-		if len(calls) == 0 {
+		b := q.dequeue(p, cq)
+		if len(b.calls) == 0 {
 			return
 		}
-		if spare, abandoned := q.answer(cq, calls, q.send(p, cq, acks, limit)); abandoned > 0 {
+		if spare, abandoned := q.answer(cq, b, q.send(p, cq, b)); abandoned > 0 {
 			q.service.host.Go(func() {
 				_ = q.settle(q.service.env.Life, queuestate.Release, 0, spare) // otherwise the leases expire
 				q.service.stop.AddHolders(-abandoned)
@@ -240,38 +249,41 @@ func (q *Queue) drive(p uint32, cq *callQueue) {
 
 // dequeue removes the calls that fit in one request. If there are none, it
 // retires the callQueue.
-func (q *Queue) dequeue(p uint32, cq *callQueue) (calls []*call, acks []queuestate.Item, limit int) {
+func (q *Queue) dequeue(p uint32, cq *callQueue) (b callBatch) {
 	q.callQueues.mu.Lock()
 	defer q.callQueues.mu.Unlock()
 
 	for _, c := range cq.waiting {
-		if len(acks)+len(c.acks) > queuestate.MaxUnsettled {
+		if len(b.acks)+len(c.acks) > queuestate.MaxUnsettled {
 			break
 		}
-		calls = append(calls, c)
-		acks = append(acks, c.acks...)
-		limit = min(limit+c.limit, queuestate.MaxUnsettled)
+		b.calls = append(b.calls, c)
+		b.acks = append(b.acks, c.acks...)
+		b.limit = min(b.limit+c.limit, queuestate.MaxUnsettled)
+		if c.ahead {
+			b.ahead++
+		}
 	}
 
-	cq.waiting = slices.Delete(cq.waiting, 0, len(calls))
+	cq.waiting = slices.Delete(cq.waiting, 0, len(b.calls))
 	cq.sent = time.Now()
-	if len(calls) == 0 && q.callQueues.byPartition[p] == cq {
+	if len(b.calls) == 0 && q.callQueues.byPartition[p] == cq {
 		delete(q.callQueues.byPartition, p)
 	}
-	return calls, acks, limit
+	return b
 }
 
-func (q *Queue) send(p uint32, cq *callQueue, acks []queuestate.Item, limit int) (r reply) {
-	op := queuestate.Op{Kind: queuestate.Ack, Queue: q.id, Items: acks}
-	if len(acks) == 0 {
+func (q *Queue) send(p uint32, cq *callQueue, b callBatch) (r reply) {
+	op := queuestate.Op{Kind: queuestate.Ack, Queue: q.id, Items: b.acks, Wait: queuestate.Millis(b.ahead)}
+	if len(b.acks) == 0 {
 		op.Kind = queuestate.Lease
 	}
 	format := q.service.format()
-	request := newRequest(format, q.partition(p), limit, op)
+	request := newRequest(format, q.partition(p), b.limit, op)
 	request.Once = true
 
 	ctx := q.service.env.Life
-	if limit > 0 {
+	if b.limit > 0 {
 		request.Bulk = &netaddr.Bulk{Flow: &q.deliveries}
 		ctx = netaddr.OnProgress(ctx, cq.noteProgress)
 	}
@@ -281,14 +293,17 @@ func (q *Queue) send(p uint32, cq *callQueue, acks []queuestate.Item, limit int)
 	response, err := q.service.host.Call(ctx, request)
 	r.err = err
 	if err == nil {
-		r, available = decodeReply(format, request.To, response, len(acks), limit)
+		r, available = decodeReply(format, request.To, response, len(b.acks), b.limit)
 	}
 	r.more = available > 0
+	for i := range r.messages {
+		r.messages[i].asked = began
+	}
 	if len(r.messages) > 0 {
 		q.deliveries.NoteTime(len(response), began, time.Now())
 	}
 
-	if limit > 0 {
+	if b.limit > 0 {
 		q.poller.update(p, report{
 			committed: r.err == nil,
 			leased:    len(r.messages) > 0,
@@ -300,11 +315,13 @@ func (q *Queue) send(p uint32, cq *callQueue, acks []queuestate.Item, limit int)
 	return r
 }
 
-// answer divides r among calls, in order, and returns the messages that are left by abandoned calls.
-func (q *Queue) answer(cq *callQueue, calls []*call, r reply) (spare []Message, abandoned int64) {
+// answer divides r among the calls, in order, and returns the messages that are left by abandoned calls.
+func (q *Queue) answer(cq *callQueue, b callBatch, r reply) (spare []Message, abandoned int64) {
+	now, ahead := splitAhead(r.messages, b.limit)
+
 	q.callQueues.mu.Lock()
 	defer q.callQueues.mu.Unlock()
-	for _, c := range calls {
+	for _, c := range b.calls {
 		c.more = r.more
 		c.err = r.err
 		if r.err == nil {
@@ -314,13 +331,18 @@ func (q *Queue) answer(cq *callQueue, calls []*call, r reply) (spare []Message, 
 
 		if c.abandoned {
 			abandoned++
-		} else {
-			n := min(c.limit, len(r.messages))
-			c.messages = r.messages[:n:n]
-			r.messages = r.messages[n:]
-			cq.asleep.Add(1)
-			close(c.done)
+			continue
 		}
+
+		n := min(c.limit, len(now))
+		c.messages = now[:n:n]
+		now = now[n:]
+		if len(ahead) > 0 && c.takesAhead() {
+			c.messages = append(c.messages, ahead[0])
+			ahead = ahead[1:]
+		}
+		cq.asleep.Add(1)
+		close(c.done)
 	}
-	return r.messages, abandoned
+	return append(now, ahead...), abandoned
 }

@@ -151,6 +151,7 @@ func TestRunLeasesWithItsAck(t *testing.T) {
 		defer cancel()
 		var handled int64
 		require.ErrorIs(f, f.q.Run(ctx, func(context.Context, stele.QueueMessage) error {
+			time.Sleep(10 * time.Millisecond) // shorter jobs are leased in pairs
 			handled++
 			assert.Equal(f, handled, tap.calls.Load(), "one request per record")
 			if handled == 20 {

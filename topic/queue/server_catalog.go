@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"time"
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
@@ -85,6 +86,28 @@ func (s *server) sendCatalog(ctx context.Context, p uint32) bool {
 	defer cancel()
 	_, err := s.host.Call(ctx, request)
 	return err == nil || errors.Is(err, topic.ErrLost)
+}
+
+// storeCatalog serves queuestate.Sync. The catalog may pause a queue, so it also waits for the jobs leased ahead.
+func (s *server) storeCatalog(ctx context.Context, r *request) error {
+	var known bool
+	s.view(func(st *queuestate.State) { known = st.Revision.Compare(r.op.Token) >= 0 })
+	if !known {
+		if _, err := s.answer(ctx, r); err != nil {
+			return err
+		}
+	}
+	return s.awaitAhead(ctx, time.Now())
+}
+
+// serveSynced serves kindSynced, which follows each change of the catalog. It waits for the jobs that partition 0
+// has leased ahead, as storeCatalog does for those of the others.
+func (s *server) serveSynced(ctx context.Context) error {
+	changed := time.Now()
+	if err := s.awaitSpread(ctx); err != nil {
+		return err
+	}
+	return s.awaitAhead(ctx, changed)
 }
 
 // awaitCover is awaitSpread with current metadata. Without queues it does not wait.

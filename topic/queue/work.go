@@ -19,9 +19,10 @@ type WorkConfig struct {
 	// Drain is how long running handlers may continue after the context has ended, from 1 ms to
 	// 7 days. The default is 10 seconds.
 	Drain time.Duration
-	// Prefetch is how many messages may be leased in addition to Workers, from 0, the default, to 4,096.
-	// Handlers then wait neither for leases nor for acknowledgements, which speeds up jobs that take
-	// less than 25 ms. Only such jobs make the number grow towards this limit.
+	// Prefetch is how many messages may be leased in addition to Workers, from 0 to 4,096. Handlers then
+	// wait neither for leases nor for acknowledgements, which speeds up jobs that take less than 25 ms.
+	// Only such jobs make the number grow towards this limit. With 0, the default, each worker leases
+	// at most one message ahead, as in [Queue.Run], and the next paragraph does not apply.
 	//
 	// A message that finds no free handler within 100 ms, or when Work stops, returns to the queue without
 	// using an attempt. Until then it can start even after Pause or Cancel. If the node crashes, each
