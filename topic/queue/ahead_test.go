@@ -127,8 +127,8 @@ func TestAJobThatCrashesItsWorkersDeadLettersNoOther(t *testing.T) {
 	for _, poison := range []stele.Offset{firstOfPair, secondOfPair} {
 		config := stele.QueueConfig{DeadLetter: "dead", MaxAttempts: 2, Visibility: time.Second}
 		withNode(t, stele.TopicConfig{}, config, func(f *fixture, c *topictest.Cluster) {
-			f.produce(0, numbered(0, 40)...)
-			for range 2 {
+			f.produce(0, numbered(0, secondOfPair+1)...)
+			for _, leases := range []int64{2, 1} { // the retry runs singly
 				client, _ := f.onClient(c)
 				crashed := make(chan struct{})
 				client.work(1, func(ctx context.Context, m stele.QueueMessage) error {
@@ -141,11 +141,11 @@ func TestAJobThatCrashesItsWorkersDeadLettersNoOther(t *testing.T) {
 				})
 				<-crashed
 				client.node.Abort()
-				require.Positive(f, f.status().Leased)
+				require.Equal(f, leases, f.status().Leased)
 			}
 
 			f.work(1, sleepFor)
-			require.EqualValues(f, 39, f.drained().Acked)
+			require.EqualValues(f, secondOfPair, f.drained().Acked)
 			require.Len(f, f.deadLetters(), 1)
 		})
 	}

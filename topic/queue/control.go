@@ -45,7 +45,8 @@ func (q *Queue) setPaused(ctx context.Context, kind queuestate.Kind) error {
 // Cancel drops the job at an offset of a partition, whether it is waiting, leased or delayed. If it
 // returns true, a quorum has synced that, and only Replay delivers the job again. The job counts in
 // Status.Canceled and is not dead-lettered. If Run is handling it, the handler's context ends at the
-// next extension of its lease, within a third of Config.Visibility.
+// next extension of its lease, within a third of Config.Visibility. A job that a worker has just leased
+// can still start.
 //
 // It returns false if the queue has no such job: it was settled, has failed for the last time, or
 // was never produced. After an error with the outcome Unknown, the job may have been canceled.

@@ -72,6 +72,7 @@ func (m *mailbox) list(ctx context.Context, all bool, yield func(DeadLetter) boo
 			return true, nil
 		}
 
+		// A few letters are not to wait for all partitions. tryKnowAll runs once, since it may wait for one that is down.
 		if all && !m.targets[p].known {
 			if unread++; unread == singleReads+1 {
 				m.tryKnowAll(ctx)

@@ -16,7 +16,7 @@ func TestARecordThatIsNotTakenIsOfferedToAllWithinThreeRounds(t *testing.T) {
 
 		now := time.Now()
 		var told []int
-		for wait := offerTime; wait > 0; now = now.Add(wait) {
+		for wait := offerTime; wait > 0 && len(told) <= len(want); now = now.Add(wait) {
 			wait = l.tell(1, idle, now)
 			told = append(told, 1000-len(l.remote))
 		}
