@@ -288,7 +288,8 @@ func TestManyWorkersChangePartitionsRarelyButNeglectNone(t *testing.T) {
 		}))
 
 		// Each change of partition costs the workers a round, so a turn lasts 16 rounds. Turns overlap by a round.
-		require.InDelta(t, 16*workers, lead, 2*workers)
+		// In the first turn, a worker takes single jobs for 8 rounds, and then pairs.
+		require.InDelta(t, (8+2*8)*workers, lead, 2*workers)
 	})
 }
 
