@@ -1,6 +1,7 @@
 package pebblestore
 
 import (
+	"bytes"
 	"fmt"
 	"math/rand/v2"
 	"testing"
@@ -20,13 +21,18 @@ const (
 
 // withFullStore calls test with a store whose tables have waveKeys values that cannot be compressed.
 func withFullStore(t *testing.T, test func(n node, db *fixture)) {
+	withStore(t, func(db fixture) { db.setRandom(0, waveKeys) }, test)
+}
+
+// withStore calls test with a store whose tables have what fill has written.
+func withStore(t *testing.T, fill func(db fixture), test func(n node, db *fixture)) {
 	virtual.Test(t, func(t *testing.T) {
 		n := node{t, simfs.New(1), NewMemory(512 << 20)}
 		db := n.open("a")
 		defer func() { require.NoError(t, db.Close()) }()
 
 		// While the values are in level 0, a flush of their tombstones makes Pebble itself compact them.
-		db.setRandom(0, waveKeys)
+		fill(db)
 		require.NoError(t, db.engine.guard.Run(func() error {
 			return db.engine.pebble.Compact(t.Context(), db.prefix, PrefixEnd(db.prefix), false)
 		}))
@@ -45,6 +51,17 @@ func (f fixture) setRandom(first, n int) {
 			w.Set([]byte(key), value)
 		}
 	}))
+	f.commit()
+}
+
+// setCompressible writes waveKeys values that compress to a quarter, and then take as much disk as those of setRandom.
+func (f fixture) setCompressible() {
+	random := rand.NewChaCha8([32]byte{})
+	for _, key := range numbered("k", 0, waveKeys) {
+		part := make([]byte, waveValueBytes)
+		_, _ = random.Read(part) // never fails
+		require.NoError(f.t, f.Write(func(w Writer) { w.Set([]byte(key), bytes.Repeat(part, 4)) }))
+	}
 	f.commit()
 }
 
@@ -99,6 +116,29 @@ func TestAStoreThatIsMostlyLiveIsNotRewritten(t *testing.T) {
 
 		virtual.Sleep(30 * time.Minute)
 		require.Equal(t, written, n.bytesWritten())
+	})
+}
+
+func TestCompressionDoesNotChangeWhichStoresAreRewritten(t *testing.T) {
+	t.Run("mostly deleted", func(t *testing.T) {
+		withStore(t, fixture.setCompressible, func(n node, db *fixture) {
+			before := n.diskBytes()
+			db.deleteNumbered(0, waveKeys*4/5)
+
+			virtual.Sleep(30 * time.Minute)
+			t.Logf("%d bytes have become %d", before, n.diskBytes())
+			require.Less(t, n.diskBytes(), before/3)
+		})
+	})
+
+	t.Run("mostly live", func(t *testing.T) {
+		withStore(t, fixture.setCompressible, func(n node, db *fixture) {
+			written := n.bytesWritten()
+			db.deleteNumbered(0, waveKeys*2/5)
+
+			virtual.Sleep(30 * time.Minute)
+			require.Equal(t, written, n.bytesWritten())
+		})
 	})
 }
 
