@@ -74,6 +74,15 @@ var (
 			"For example, start the nodes that are down, finish the upgrade, or undelete the topic. " +
 			"The service retries its setup by itself.",
 	}
+	SetupSlow = &Kind{
+		Code:      "setup_slow", // a warning, because nothing distinguishes a setup that hangs from a long one
+		After:     time.Minute,
+		OfClients: true,
+		Title:     "The application's setup has not returned on node {node}",
+		Advice: "If setup has this much work to do, wait for it. " +
+			"Otherwise repair whatever it is waiting for, or go back to the previous build. " +
+			"Do not deploy this build to further nodes meanwhile.",
+	}
 	SettingsUnapplied = &Kind{
 		Code:      "settings_unapplied",
 		After:     time.Minute,

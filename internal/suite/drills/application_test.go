@@ -72,6 +72,28 @@ var applicationDrills = []drill{{
 		}
 	},
 }, {
+	code: "setup_slow", subject: stele.ProblemSubject{Node: "node-0"}, detail: "setup function",
+	cause: func(t *testing.T) (*stele.Node, func()) { // setup waits for a database that is down
+		node := feature.Start(t, 1).Node(0)
+		repaired := make(chan struct{})
+		started := make(chan error, 1)
+		go func() {
+			s, err := service.Start(t.Context(), node, service.Config{}, func(context.Context, *service.Service) error {
+				<-repaired
+				return nil
+			})
+			if err == nil {
+				err = s.Stop(t.Context())
+			}
+			started <- err
+		}()
+
+		return node, func() {
+			close(repaired)
+			require.NoError(t, <-started)
+		}
+	},
+}, {
 	code: "settings_unapplied", subject: stele.ProblemSubject{Node: "node-0", Topic: "t"}, detail: `Retention.Age is "0s" and declared as "1h0m0s"`,
 	cause: func(t *testing.T) (*stele.Node, func()) {
 		f, retention := feature.Start(t, 1), stele.Retention{Age: time.Hour}
