@@ -35,6 +35,9 @@ func FileFlag(f *flag.FlagSet, name, usage string) *File {
 	return file
 }
 
+// NamedFile returns the File of a flag whose value comes from elsewhere, such as a variable.
+func NamedFile(flag, path string) *File { return &File{Path: path, name: flag} }
+
 // Given reports whether the flag was set.
 func (f *File) Given() bool { return f.Path != "" }
 
