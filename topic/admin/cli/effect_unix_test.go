@@ -8,6 +8,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"os/exec"
+	"os/signal"
 	"strings"
 	"syscall"
 	"testing"
@@ -80,10 +81,31 @@ func TestAnInterruptedBackupLeavesNoFile(t *testing.T) {
 		return all
 	}
 
-	cmd, _ := program(t, "backup -out "+dir+"/full", slow.URL)
-	require.NoError(t, cmd.Start())
-	require.Eventually(t, func() bool { return len(files()) > 0 }, time.Minute, time.Millisecond)
-	require.NoError(t, cmd.Process.Signal(syscall.SIGTERM))
-	require.EqualError(t, cmd.Wait(), "signal: terminated", "a shell must see the signal")
-	require.Empty(t, files())
+	for _, sig := range []os.Signal{syscall.SIGTERM, syscall.SIGHUP} {
+		if signal.Ignored(sig) {
+			continue // the tests run under nohup, which the command inherits
+		}
+
+		cmd, _ := program(t, "backup -out "+dir+"/full", slow.URL)
+		require.NoError(t, cmd.Start())
+		require.Eventually(t, func() bool { return len(files()) > 0 }, time.Minute, time.Millisecond)
+		require.NoError(t, cmd.Process.Signal(sig))
+		require.EqualError(t, cmd.Wait(), "signal: "+sig.String(), "a shell must see the signal")
+		require.Empty(t, files())
+	}
+}
+
+func TestABackupWithAClosedLogLeavesNoPartialFile(t *testing.T) {
+	t.Parallel()
+	truncated := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "[]") }))
+	t.Cleanup(truncated.Close)
+
+	dir := t.TempDir()
+	cmd, _ := program(t, "backup -out "+dir+"/full", truncated.URL)
+	cmd.Stderr = closedLog(t)
+	require.Error(t, cmd.Run())
+
+	files, err := os.ReadDir(dir)
+	require.NoError(t, err)
+	require.Empty(t, files)
 }
