@@ -23,6 +23,7 @@ import (
 const (
 	ordersImage  = "stele-test-orders"
 	releaseImage = "stele-test-release" // the same program, of the last release
+	hangingImage = "stele-test-hanging" // a user's build of it, whose setup never returns
 	defaultImage = "stele-test-default"
 	bucketsImage = "stele-test-buckets"
 	systemdImage = "stele-test-systemd"

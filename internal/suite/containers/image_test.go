@@ -20,6 +20,7 @@ func TestEachImageHasWhatTheManifestsNeed(t *testing.T) {
 	t.Parallel()
 	for image, programs := range map[string]string{
 		ordersImage:  "orders\nstele",
+		hangingImage: "orders\nstele",
 		defaultImage: "cluster\nstele",
 		bucketsImage: "cluster\nstele",
 	} {
@@ -64,5 +65,23 @@ func TestTheNodesAreConfined(t *testing.T) {
 	require.NoError(t, err)
 
 	p.finish(l, founders...)
-	p.exec("a", "stele", "health", "-api-token-file", "/secrets/token")
+	p.exec("a", "stele", "health")
+}
+
+// Follows the opening comment of compose.yaml, on a machine whose Docker gives each container a proxy.
+func TestAContainerSuitsItsProgramAndItsOperator(t *testing.T) {
+	t.Parallel()
+	p := newProject(t)
+	p.edit("x-settings: &settings\n", "x-settings: &settings\n  http_proxy: http://127.0.0.1:9\n") // nothing listens there
+	p.up()
+	p.waitHealthy(founders...)
+
+	p.exec("a", "mktemp")
+	require.Contains(t, p.exec("a", "stele", "members"), "c:7100")
+
+	status := p.exec("a", "stele", "status", "-api-token-file", "/secrets/token")
+	for _, node := range founders {
+		require.Regexp(t, `(?m)^`+node+` .* ready\b`, status)
+	}
+	require.Regexp(t, `(?m)^b .* give -api-token-file`, p.exec("a", "stele", "status"), "the token must stay in its container")
 }

@@ -37,7 +37,7 @@ func TestANodeIsAddedAndAnotherIsRemoved(t *testing.T) {
 	require.ElementsMatch(t, []string{"a", "b", "c", "d"}, p.members(t))
 
 	l.during(t, "b is removed", plannedPause, others("b"), func() {
-		p.exec("a", "stele", "decommission", "-name", "b", "-wait", "-api-token-file", "/secrets/token")
+		p.exec("a", "stele", "decommission", "-name", "b", "-wait")
 		waitFor(t, p.container("b"), "{{.State.ExitCode}}", "3")
 		p.compose("rm", "-sf", "b")
 		docker(t, "volume", "rm", p.name+"_data-b")

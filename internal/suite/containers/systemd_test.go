@@ -156,6 +156,13 @@ func (s *site) crashLeader(l *ledger) {
 	})
 }
 
+// hangUp sends c the signal with which other services are asked to reload.
+func (s *site) hangUp(l *ledger) {
+	process := s.property("c", "MainPID")
+	l.during(s.t, "a hangup", plannedPause, founders, func() { s.shell("c", "systemctl kill --signal HUP stele") })
+	require.Equal(s.t, process, s.property("c", "MainPID"))
+}
+
 // stopWhileAnotherIsDown stops b, which must serve on until a is back.
 func (s *site) stopWhileAnotherIsDown(l *ledger) {
 	t := s.t
@@ -224,6 +231,7 @@ func TestTheUnitUnderSystemd(t *testing.T) {
 	s.install()
 	l := startLedger(t, s.api)
 
+	s.hangUp(l)
 	s.crashLeader(l)
 	s.stopWhileAnotherIsDown(l)
 	s.rebootAll(l)

@@ -20,12 +20,50 @@ import (
 func buildImage(t *testing.T, dir string, args ...string) (out, log string, err error) {
 	out = t.TempDir()
 	step := fromExample(t, "Dockerfile", `\nARG .*\n(?:#.*\n|\n)*RUN ((?:.*\\\n)*.*)`)
-	sh := exec.CommandContext(t.Context(), "sh", "-c", strings.NewReplacer("\\\n", "", "/out/", out+"/").Replace(step))
+	log, err = runImageStep(t, dir, strings.NewReplacer("\\\n", "", "/out/", out+"/").Replace(step), args...)
+	return out, log, err
+}
+
+// runImageStep runs a command with the variables of the Dockerfile's first stage, and then those in env.
+func runImageStep(t *testing.T, dir, step string, env ...string) (log string, _ error) {
+	sh := exec.CommandContext(t.Context(), "sh", "-c", step)
 	sh.Dir = dir
-	sh.Env = append(os.Environ(), "GOWORK=", "GOFLAGS=-n -buildvcs=false", "PACKAGES="+fromExample(t, "Dockerfile", `ARG PACKAGES="(.*)"`), "BUCKETS=false")
-	sh.Env = append(sh.Env, args...)
+	sh.Env = append(os.Environ(),
+		"GOWORK=",
+		"GOFLAGS=-n -buildvcs=false",
+		"GOTOOLCHAIN=local", // as in Go's images
+		fromExample(t, "Dockerfile", `\nENV (.*)`),
+		"PACKAGES="+fromExample(t, "Dockerfile", `ARG PACKAGES="(.*)"`),
+		"BUCKETS=false",
+	)
+	sh.Env = append(sh.Env, env...)
 	text, err := sh.CombinedOutput()
-	return out, string(text), err
+	return string(text), err
+}
+
+// moduleWith returns a directory with the files that the Dockerfile copies first.
+func moduleWith(t *testing.T, goMod string) string {
+	dir := t.TempDir()
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "go.mod"), []byte("module example.com/shop\n\n"+goMod), 0o600))
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "go.sum"), nil, 0o600))
+	return dir
+}
+
+func TestTheImageOfAModuleWithAReplacementGetsPastItsDownloads(t *testing.T) {
+	platform.NeedUnix(t, "sh")
+	dir := moduleWith(t, "go 1.26.0\n\nrequire example.com/lib v0.0.0\n\nreplace example.com/lib => ./lib\n")
+
+	log, err := runImageStep(t, dir, fromExample(t, "Dockerfile", `RUN (go mod download.*)`), "GOFLAGS=", "GOPROXY=off")
+	require.NoError(t, err, log)
+}
+
+func TestTheImageOfAModuleThatNeedsANewerGoAsksForThatGo(t *testing.T) {
+	platform.NeedUnix(t, "sh")
+	dir := moduleWith(t, "go 1.99\n")
+
+	_, log, err := buildImage(t, dir, "PACKAGES=.", "GOPROXY=off")
+	require.Error(t, err, "there is no such release")
+	require.Contains(t, log, "downloading go1.99.0")
 }
 
 func TestTheImageOfYourOwnProgramHasTheCommandAndTheLicenses(t *testing.T) {
