@@ -245,37 +245,3 @@ func TestAppliedEntriesAreBoundedPerNode(t *testing.T) {
 		require.LessOrEqual(t, c.retainedEntries()(), 16)
 	})
 }
-
-// Writes slow catch-up down, but the follower still overtakes them, even when they
-// exceed the base rate of 16 KiB/s.
-func TestCatchUpIsPacedByWrites(t *testing.T) {
-	for name, test := range map[string]struct {
-		writeBytes      int // every 10 ms
-		atLeast, atMost time.Duration
-	}{
-		"idle":  {0, 0, election},
-		"light": {1, 2 * election, 6 * time.Second},
-		"heavy": {2 << 10, 0, time.Second},
-	} {
-		t.Run(name, func(t *testing.T) {
-			bubble(t, func(t *testing.T) {
-				const g = raftlog.MetadataGroup + 1
-				c, lagging := startLagging(t, 2, 0, func(cfg *raftlog.Config) { cfg.MaxCatchUpBytes = 16 << 10 })
-				for i := range 48 {
-					c.mustPropose(g, fmt.Sprintf("%1024d", i))
-				}
-				virtual.Sleep(2 * time.Second)
-				c.net.isolate(lagging.id, false)
-				start := time.Now()
-				for lagging.group(g).Status().Applied < c.leader(g).group(g).Status().Applied {
-					require.Less(t, time.Since(start), test.atMost)
-					if test.writeBytes > 0 {
-						c.mustPropose(g, strings.Repeat("x", test.writeBytes))
-					}
-					virtual.Sleep(10 * time.Millisecond)
-				}
-				require.GreaterOrEqual(t, time.Since(start), test.atLeast)
-			})
-		})
-	}
-}

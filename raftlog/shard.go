@@ -19,6 +19,8 @@ type shard struct {
 	dirty   []*Group  // may have effects
 	clean   []*Group  // reused for dirty
 
+	writeTimes writeTimes // since the last tick
+
 	start chan phase // to the shard's goroutine; nil until it is needed
 
 	// Results of a parallel phase, for the loop.
