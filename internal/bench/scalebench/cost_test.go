@@ -79,3 +79,34 @@ func TestMetadataChangeCostIsIndependentOfClusterSize(t *testing.T) {
 		require.Less(t, large-small, int64(16*topics*partitions))
 	})
 }
+
+func TestDeletionCostIsIndependentOfClusterSize(t *testing.T) {
+	longtest.SkipSlow(t)
+	if raceEnabled() {
+		t.Skip("the race detector makes pools drop buffers")
+	}
+
+	const topics, partitions = 100, 4
+	virtual.Test(t, func(t *testing.T) {
+		node := topictest.Start(t, 1, func(c *stele.Config) { c.Tick = 0 }).Node(0)
+		create := func(name string) {
+			_, err := node.CreateTopic(t.Context(), name, stele.TopicConfig{Partitions: partitions})
+			require.NoError(t, err)
+		}
+		cycle := func() {
+			create("probe")
+			require.NoError(t, node.DeleteTopic(t.Context(), "probe"))
+		}
+		cost := func() int64 { return min(allocated(cycle), allocated(cycle), allocated(cycle), allocated(cycle)) / 10 }
+
+		small := cost()
+		for i := range topics {
+			create(fmt.Sprint("idle-", i))
+		}
+		large := cost()
+		t.Logf("bytes per creation and deletion: %d alone, %d beside %d partitions", small, large, topics*partitions)
+
+		// The margin is for the simulated disk, whose cost grows with the number of files.
+		require.Less(t, large, small*3/2)
+	})
+}
