@@ -70,7 +70,7 @@
 //	      │ initial member                          any other node
 //	      ▼                                              │
 //	   genesis ──── a cluster exists that does ────────▶ join
-//	      │         not list this incarnation            │ member.join, every 2 s
+//	      │         not list this incarnation            │ member.join, at least every 2 s
 //	      │ listed                                       ▼
 //	      │                                      admitted: node ID, replica ID
 //	      │                                              │ the Steward adds its replica
@@ -165,6 +165,9 @@
 // every learner at once, and promotes no learner for 12 seconds. A call times out after 10 seconds,
 // so by then the leader knows which learners are unreachable.
 //
+// A cluster of one or two voters does not wait if one change can take it to three, because it then
+// survives the death of any one learner. promote_early.go has the conditions.
+//
 // A cluster has at most five voters. Any further learners are standbys, which keep requesting
 // promotion. A standby replaces a voter that leaves. It also replaces a voter that is marked dead
 // and has had no raft contact for a minute. The same joint change demotes the dead voter, which
@@ -250,9 +253,9 @@
 //	Joiner       every node                 rejoins while there is no leader
 //	Heartbeater  every node                 sends heartbeats
 //	Promoter     every node but observers   requests promotion while a learner
-//	Steward      every node                 on the leader, reconciles once a second after a read
-//	                                        barrier; starts a pause detector and one goroutine
-//	                                        per outgoing call, which end with Run
+//	Steward      every node                 on the leader, reconciles at least once a second after
+//	                                        a read barrier; starts a pause detector and one
+//	                                        goroutine per outgoing call, which end with Run
 //
 // Steward.HandleCall runs on the transport's goroutines and never waits for the calling node.
 // The lock order is Steward.confLock, Steward.mu. Only confLock is held across calls to the

@@ -9,7 +9,7 @@ import (
 )
 
 // DefaultNotice is how long a draining node fails its ready probe before it refuses writes, so that
-// load balancers can stop sending them.
+// load balancers can stop sending them. A node that has never passed the probe gives no notice.
 const DefaultNotice = 5 * time.Second
 
 // StillAccepting is the backlog of a draining node that has not stopped its producers. It is
@@ -73,7 +73,10 @@ func (d *Gate) updateLocked(members memberSource, topics drainer, self raftlog.N
 	}
 
 	if replicas, _, err := members.Load(self); err == nil && replicas == 0 && d.closesAt.IsZero() {
-		d.closesAt = time.Now().Add(d.Notice)
+		d.closesAt = time.Now()
+		if !d.probed.IsZero() { // however long ago, because some load balancers probe rarely
+			d.closesAt = d.closesAt.Add(d.Notice)
+		}
 	}
 	return true
 }

@@ -5,6 +5,9 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
 )
 
 func TestThePlannerHurriesOnlyWhileItAddsReplicasCheaply(t *testing.T) {
@@ -20,5 +23,25 @@ func TestThePlannerHurriesOnlyWhileItAddsReplicasCheaply(t *testing.T) {
 		"plans take very long": {planMemo{added: now, took: time.Second}, planAfter},
 	} {
 		require.Equal(t, tc.want, tc.memo.pause(now), name)
+	}
+}
+
+func TestASingleNodeKeepsItsReplicasUntilAnotherVotes(t *testing.T) {
+	for name, tc := range map[string]struct {
+		voters        []raftlog.ReplicaID
+		first, joiner metastore.Liveness
+		want          bool
+	}{
+		"a learner":            {voters: []raftlog.ReplicaID{1}, want: true},
+		"a second voter":       {voters: []raftlog.ReplicaID{1, 2}},
+		"a third member":       {voters: []raftlog.ReplicaID{1, 3}},
+		"an observer":          {voters: []raftlog.ReplicaID{1}, joiner: metastore.Liveness{Observer: true}},
+		"a dead learner":       {voters: []raftlog.ReplicaID{1}, joiner: metastore.Liveness{Dead: true}},
+		"an unreachable one":   {voters: []raftlog.ReplicaID{1}, joiner: metastore.Liveness{Impairment: metastore.NeverReached}},
+		"the voter drains":     {voters: []raftlog.ReplicaID{1}, first: metastore.Liveness{Departure: metastore.Drains}},
+		"the voter may vanish": {voters: []raftlog.ReplicaID{1}, first: metastore.Liveness{Disposable: true}},
+	} {
+		members := []metastore.Member{{Replica: 1, Liveness: tc.first}, {Replica: 2, Liveness: tc.joiner}}
+		require.Equal(t, tc.want, awaitsSecondVoter(raftlog.ConfState{Voters: tc.voters}, members), name)
 	}
 }
