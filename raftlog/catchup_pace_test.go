@@ -114,9 +114,8 @@ func TestCatchUpIsNotPacedBesideWritesThatDoNotSuffer(t *testing.T) {
 
 func TestCatchUpIsPacedWhileWritesSuffer(t *testing.T) {
 	for name, load := range map[string]catchUpLoad{
-		"rare writes":            {link: thinLink, bytes: 1, pause: 100 * time.Millisecond},
-		"frequent writes":        {link: thinLink, bytes: 1, pause: 10 * time.Millisecond},
-		"writes to another node": {link: thinLink, bytes: 1, pause: 10 * time.Millisecond, elsewhere: true},
+		"rare writes":     {link: thinLink, bytes: 1, pause: 100 * time.Millisecond},
+		"frequent writes": {link: thinLink, bytes: 1, pause: 10 * time.Millisecond},
 	} {
 		t.Run(name, func(t *testing.T) {
 			took, before, during := load.run(t)

@@ -72,6 +72,11 @@ func TestLeadershipDoesNotCircleAmongDrainingVoters(t *testing.T) {
 		f.waitInSync(learners...)
 		virtual.Sleep(20 * time.Second) // until the learners may be promoted
 
+		// A probe gives each voter its notice, so that all of them drain before the first can leave.
+		for _, m := range voters {
+			require.HTTPSuccess(f, m.node().ReadyHandler().ServeHTTP, http.MethodGet, "/", nil)
+		}
+
 		staying := learners[0].node()
 		term := func() int { return int(staying.Internals().Meta.Group().Status().Term) }
 		before := term()
