@@ -12,7 +12,9 @@
 package pebbledb
 
 import (
+	"errors"
 	"fmt"
+	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -21,6 +23,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/fsync"
 	"github.com/stelelog/stele/internal/leftover"
 	"github.com/stelelog/stele/internal/notify"
 )
@@ -82,12 +85,34 @@ func (g *Guard) Open(dir string, opts *pebble.Options) (db *pebble.DB, err error
 	if !opts.ReadOnly {
 		opts.FS = orderedFS{failStopFS{pacedFS{g.fs, g}, g}}
 		opts.FormatMajorVersion = format
+		if err := markFormat(opts.FS, dir); err != nil {
+			return nil, g.openError(dir, err)
+		}
 	}
 	if g.db, err = pebble.Open(dir, opts); err != nil {
 		return nil, g.openError(dir, err)
 	}
 	g.opened.Store(true)
 	return g.db, nil
+}
+
+// markFormat records the format in the directory of a database that is about to be created. Pebble would
+// otherwise begin with its oldest format, and sync three times for each of a dozen upgrades. It does
+// nothing unless dir is empty, or is missing from a parent that exists.
+func markFormat(fs vfs.FS, dir string) error {
+	names, err := fs.List(dir)
+	if errors.Is(err, os.ErrNotExist) {
+		if _, err := fs.Stat(fs.PathDir(dir)); err != nil {
+			return nil // Pebble syncs the names of only those ancestors that it creates itself
+		}
+		err = fs.MkdirAll(dir, 0o755)
+	}
+	if err != nil || len(names) > 0 {
+		return err
+	}
+
+	// Pebble syncs the directory when it creates the manifest. If a crash loses the marker before, the database is still empty.
+	return fsync.WriteFile(fs, fs.PathJoin(dir, "marker.format-version.000001."+format.String()), nil)
 }
 
 // openError classifies an error of pebble.Open. Pebble does not mark missing or

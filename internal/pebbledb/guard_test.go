@@ -3,6 +3,7 @@ package pebbledb_test
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -36,6 +37,21 @@ func use(fs *simfs.FS, writes int, pause time.Duration) error {
 		}
 	}
 	return errors.Join(err, g.Close())
+}
+
+func TestANewDatabaseBeginsInItsFinalFormat(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		fs := simfs.New(1)
+		for range 2 {
+			require.NoError(t, use(fs, 1, time.Second))
+
+			// Each upgrade of the format would raise the first number.
+			names, err := fs.List("db")
+			require.NoError(t, err)
+			markers := slices.DeleteFunc(names, func(name string) bool { return !strings.Contains(name, "format-version") })
+			require.Equal(t, []string{"marker.format-version.000001.024"}, markers)
+		}
+	})
 }
 
 func TestPassingReadErrorsDoNotAddUp(t *testing.T) {
