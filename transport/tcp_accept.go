@@ -83,6 +83,7 @@ func (t *TCP) handleInbound(waiting *pendingConns, st *pendingConn) {
 	// SetIdentity checks only tracked connections, and may have run during the handshake.
 	c.recheckPeer()
 	t.stats.accepted.Add(1)
+	t.noteReturn(c.peer.Load())
 	t.serve(c)
 }
 
