@@ -140,11 +140,11 @@ func (c *Core) bestSuccessor(except ...ReplicaID) ReplicaID {
 }
 
 // transferTargets returns the possible transfer targets: the other incoming voters that have responded
-// within an election timeout.
+// within an election timeout, and are not closing.
 func (c *Core) transferTargets() []Progress {
 	return slices.DeleteFunc(c.progress(), func(p Progress) bool {
 		active := p.SinceContact >= 0 && p.SinceContact <= c.opts.ElectionTicks
-		return p.Replica == c.self || !active || !slices.Contains(c.conf.Voters, p.Replica)
+		return p.Replica == c.self || !active || !slices.Contains(c.conf.Voters, p.Replica) || c.isClosing(p.Replica)
 	})
 }
 

@@ -114,8 +114,17 @@ func (c *Core) campaignIn(term Term) {
 	role := c.role()
 	leaderless := role == RoleUnattached || role == RoleProspective
 	if leaderless && c.hard.Term == term && c.disk != DiskStalled {
-		c.guard("campaign", c.node.Campaign)
+		c.guard("campaign", c.campaign)
 	}
+}
+
+// campaign starts a pre-vote, unless that would abandon an election that has passed its pre-vote. It
+// queries raft, because a replica's own vote can complete the pre-vote after the last Ready.
+func (c *Core) campaign() error {
+	if c.node.BasicStatus().RaftState == raft.StateCandidate {
+		return nil
+	}
+	return c.node.Campaign()
 }
 
 // successionRank returns the position of self in the order in which voters try to

@@ -16,9 +16,9 @@ const flushGroups = 128
 
 // Close shuts the host down gracefully. It resigns all leaderships concurrently (see
 // Group.Resign), and waits for that until ctx ends, or for one election timeout per voter, plus
-// two. It then writes pending frames and, if that is cheap, a checkpoint that speeds up the
-// next start. Remaining requests fail with ErrClosed, which matches ErrOutcomeUnknown for
-// proposals already in a log and ErrRetry for the rest.
+// two. It does not wait for hosts that are closing too. It then writes pending frames and, if that
+// is cheap, a checkpoint that speeds up the next start. Remaining requests fail with ErrClosed,
+// which matches ErrOutcomeUnknown for proposals already in a log and ErrRetry for the rest.
 //
 // When Close returns, all goroutines have exited and the host no longer writes to the store. It
 // waits for any sync, apply or callback in progress, regardless of ctx. It is idempotent and
@@ -48,6 +48,7 @@ func (h *Host) resignAll(ctx context.Context) {
 	var waiting []*transfer
 	voters := 0
 	err := h.call(ctx, func() {
+		h.loop.announceClose()
 		for _, g := range h.loop.groups {
 			if g.loop.leading {
 				t := &transfer{done: make(chan error, 1), resign: true}

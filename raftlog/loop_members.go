@@ -17,6 +17,10 @@ func (l *loop) transfer(g *Group, to ReplicaID, t *transfer) {
 		t.done <- errSuspectTarget // an attempt would pause writes for an election timeout
 		return
 	}
+	if l.closing.has(g.node(to)) && g.loop.leading {
+		t.done <- errClosingTarget
+		return
+	}
 
 	l.wake(g)
 	if err := g.loop.core.Transfer(to); err != nil {
@@ -63,6 +67,8 @@ func (l *loop) checkTransfers(g *Group) {
 		switch {
 		case !t.resign || !s.Role.IsLeader():
 			t.done <- err
+		case l.closing.self && g.loop.core.hasNoSuccessor():
+			t.done <- Retry(ErrNoTarget) // the others elect no sooner if this host stays open
 		case g.loop.core.resignation.resigned:
 			kept = append(kept, t)
 		default: // no other voter is left
@@ -113,6 +119,11 @@ func (l *loop) behind(g *Group, r ReplicaID) {
 
 // notice handles a notice from another node.
 func (l *loop) notice(n inboundNotice) {
+	if n.kind == noticeClosing {
+		l.peerClosing(n.node)
+		return
+	}
+
 	g := n.group
 	if g == nil {
 		l.checkRemoved(n.node, n.notice)
@@ -127,6 +138,8 @@ func (l *loop) notice(n inboundNotice) {
 		l.historyNotice(n)
 	case n.kind == noticeProbe, n.kind == noticeProbed:
 		l.probeNotice(n)
+	case n.kind == noticeOpened:
+		l.peerOpened(g, n.node)
 	case n.kind == noticeBehind:
 		l.touch(g)
 		if core.NeedsSnapshot(n.from, n.term, n.start) {
@@ -211,6 +224,11 @@ func (h *Host) handleNotices(from NodeID, frame []byte) {
 	}
 
 	for _, n := range all {
+		if n.kind == noticeClosing { // it concerns the whole node
+			h.mailbox.post(func(in *inbox) { in.notices = append(in.notices, inboundNotice{notice: n, node: from}) })
+			continue
+		}
+
 		g := h.group(n.to)
 		if g == nil || g.id != n.group {
 			continue

@@ -44,8 +44,8 @@ type inboundMessage struct {
 	node  NodeID
 }
 
-// inboundNotice is a received notice about a local replica. If group is nil, it is instead a
-// removal notice to send if Config.Removed confirms it.
+// inboundNotice is a received notice about a local replica. If group is nil, it is instead the
+// sender's notice that it is closing, or a removal notice to send if Config.Removed confirms it.
 type inboundNotice struct {
 	group *Group
 	notice

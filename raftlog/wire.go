@@ -46,10 +46,13 @@ import (
 //	5 halted    "from" has halted because of the entry
 //	6 probe     "from" tests whether a large frame arrives; padding follows
 //	7 probed    "from" has received a probe of "to"
+//	8 opened    "from" has opened, and knows no leader; term and start are 0
+//	9 closing   the sending node is closing; all fields are 0
 //
 // In kinds 3 to 5, start is the index of a committed entry and term is 0 (see
 // halt.go). Only kind 3 has sum. In kinds 6 and 7, which releases up to 0.5.0 skip,
-// term is 0, and start identifies a timed probe or is 0.
+// term is 0, and start identifies a timed probe or is 0. Kinds 8 and 9 only shorten
+// waits, and releases up to 0.12.0 skip them.
 // Padding has kind 0, a length, and that many arbitrary bytes.
 const (
 	frameVersion  = 1
@@ -432,6 +435,8 @@ const (
 	noticeHalted   noticeKind = 5
 	noticeProbe    noticeKind = 6
 	noticeProbed   noticeKind = 7
+	noticeOpened   noticeKind = 8
+	noticeClosing  noticeKind = 9
 )
 
 // notice is a message about a replica that nodes exchange outside raft.
@@ -492,7 +497,7 @@ func readNotices(frame []byte) ([]notice, error) {
 			return out, fmt.Errorf("%w: notice", errFrame)
 		}
 
-		if kind < noticeBehind || kind > noticeProbed {
+		if kind < noticeBehind || kind > noticeClosing {
 			continue
 		}
 

@@ -273,10 +273,24 @@ func TestProbeNoticesGolden(t *testing.T) {
 	require.Equal(t, all, got)
 }
 
+func TestStartAndCloseNoticesGolden(t *testing.T) {
+	all := []notice{
+		{kind: noticeOpened, group: 2, from: 3, to: 4},
+		{kind: noticeClosing},
+	}
+	want, err := os.ReadFile("testdata/notices-start.v2")
+	require.NoError(t, err)
+	require.Equal(t, want, encodeNotices(all))
+
+	got, err := readNotices(want)
+	require.NoError(t, err)
+	require.Equal(t, all, got)
+}
+
 // Unknown notice kinds and extra fields are skipped. Builds without notices drop the whole
 // frame.
 func TestNoticesOfLaterBuilds(t *testing.T) {
-	frame := append(encodeNotices(nil), 9, 3, 1, 2, 3)                   // another kind
+	frame := append(encodeNotices(nil), 99, 3, 1, 2, 3)                  // another kind
 	frame = append(frame, byte(noticeRemoved), 7, 1, 2, 3, 0, 0, 77, 78) // more fields
 	got, err := readNotices(append(frame, encodeNotices(goldenNotices())[1:]...))
 	require.NoError(t, err)
@@ -295,6 +309,7 @@ func TestNoticesOfLaterBuilds(t *testing.T) {
 func FuzzNotices(f *testing.F) {
 	f.Add(encodeNotices(goldenNotices()))
 	f.Add(appendPadding(encodeNotices([]notice{{kind: noticeProbe}}), 3))
+	f.Add(encodeNotices([]notice{{kind: noticeOpened, group: 2, from: 3, to: 4}, {kind: noticeClosing}}))
 	f.Add([]byte{noticeVersion})
 	f.Add([]byte{noticeVersion, 1, 0xff, 0xff, 0xff, 0xff, 0x0f, 0})
 	f.Fuzz(func(t *testing.T, frame []byte) {
