@@ -70,18 +70,23 @@ func TestAReplicaThatFailedIsOpenedAgain(t *testing.T) {
 		_, err := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{}).Produce(t.Context(), "orders", rig.Record("before"))
 		require.NoError(t, err)
 		c.Crash(1, simfs.Strict)
-		n := c.Start(1)
-		for len(n.Topics.Status()) == 0 || n.Topics.Status()[0].Role == 0 {
-			rig.Pass(time.Millisecond)
-		}
-		p := rig.NewProducer(t, n, topic.ProducerConfig{})
+
+		// Slow syncs leave time to break the disk after the replica has opened, and before it is elected and applies entries.
 		var broken atomic.Bool
 		c.Disks[1].SetHook(func(op simfs.Op) error {
+			if op.Kind == simfs.OpSync && strings.Contains(op.Path, "journal/") {
+				time.Sleep(10 * time.Millisecond)
+			}
 			if broken.Load() && op.Kind == simfs.OpRead && strings.Contains(op.Path, "topics/orders@") {
 				return errors.New("a bad sector")
 			}
 			return nil
 		})
+		n := c.Start(1)
+		for len(n.Topics.Status()) == 0 || n.Topics.Status()[0].Role == 0 {
+			rig.Pass(time.Millisecond)
+		}
+		p := rig.NewProducer(t, n, topic.ProducerConfig{})
 		broken.Store(true)
 		rig.Settle(t, "failed", func() bool {
 			s := n.Topics.Status()

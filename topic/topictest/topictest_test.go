@@ -225,3 +225,13 @@ func BenchmarkStart(b *testing.B) {
 		}
 	}
 }
+
+func TestStartWaitsForNoElectionTimeout(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		began := time.Now()
+		topictest.Start(t, 3)
+
+		// Its 30 or so messages in a row take up to 2 ms each. An election timeout is at least 200 ms.
+		require.Less(t, time.Since(began), 70*time.Millisecond)
+	})
+}

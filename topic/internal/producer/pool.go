@@ -74,6 +74,8 @@ type Router interface {
 	Observe(a wire.Address, p metastore.Partition, node storage.NodeID, err error)
 	// Replica returns the local replica, or nil.
 	Replica(wire.Address) *local.Replica
+	// Opened returns a channel that is closed when a local replica may have opened.
+	Opened() <-chan struct{}
 	// Informed returns the local replica, or nil if there is none or it does not follow the
 	// leader.
 	Informed(wire.Address) *local.Replica
