@@ -87,6 +87,30 @@ func TestListingAndDeletingCostsTheSameForEachKey(t *testing.T) {
 	}
 }
 
+func TestAScanSkipsTheOldVersionsOfAKey(t *testing.T) {
+	f := open(t, simfs.New(1))
+	defer f.Close()
+
+	// Each key but the last is a prefix of the next, which is the closest that two keys can be.
+	all := []string{"k", "k\x00", "k\x00\x00", "l"}
+	for range 300 {
+		f.change(all, nil)
+		f.commit()
+	}
+
+	keys, steps := f.list("a", "z", 10)
+	require.Equal(t, all, keys)
+	require.LessOrEqual(t, steps, seekSteps+2*len(all))
+
+	// A batch has versions of its own.
+	f.change(all, nil)
+	f.change(all, all[1:2])
+	f.change(nil, all[2:3])
+	keys, err := Update(f.DB, func(b *Batch) ([]string, error) { return list(&b.Reader, "a", "z", 10), nil })
+	require.NoError(t, err)
+	require.Equal(t, []string{"k", "k\x00", "l"}, keys)
+}
+
 func TestGapsHideNoKey(t *testing.T) {
 	f, rng := open(t, simfs.New(1)), rand.New(rand.NewPCG(1, 1))
 	defer f.Close()
