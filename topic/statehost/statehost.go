@@ -26,7 +26,8 @@ type Config struct {
 	// MemoryBytes is the node's memory budget, of which the stores take a share.
 	MemoryBytes int64
 	// SegmentBytes is the size of the cluster's log segments. A store's log grows by an eighth
-	// of that between snapshots, but by 1 KiB to 8 MiB, or by the size of its last snapshot.
+	// of that between snapshots, but by 1 KiB to 8 MiB, or by the size of its last snapshot. While
+	// a store is written fast, its log may grow by up to two segments more.
 	SegmentBytes int64
 	// Leftovers is reserved for this module, which retries failed removals of files there. It may be nil.
 	Leftovers *leftover.Set

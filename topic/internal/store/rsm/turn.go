@@ -89,6 +89,13 @@ func (r *Replica[R]) awaitTurn(ctx context.Context) (t tail, due bool, err error
 	var quiet time.Duration // for which the partition has ended at seen
 
 	for r.wantsSnapshot() {
+		if r.putsOffSnapshot() {
+			if err := clock.Sleep(ctx, spacingCheck, nil); err != nil {
+				return t, true, err
+			}
+			continue
+		}
+
 		if t, err = r.log.readTail(ctx); err != nil {
 			return t, true, err
 		}
