@@ -4,7 +4,9 @@ import (
 	"bytes"
 	"fmt"
 	"maps"
+	"math"
 	"math/rand/v2"
+	"runtime"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -170,6 +172,29 @@ func (p *putter) putBatch(keys uint64) {
 		commands[i] = Command{Type: CommandCommit, Ops: []Op{op}}.Encode()
 	}
 	p.apply(commands...)
+}
+
+func TestALargePutAllocatesOnlyItsBatch(t *testing.T) {
+	const size = 512 << 10
+	p := newPutter(t, simfs.New(1), "store", 512<<20)
+	command := Command{Type: CommandCommit, Ops: []Op{{Action: ActionPut, Key: "large", Value: make([]byte, size)}}}.Encode()
+
+	// Flushes allocate at the same time, and pools can lose their contents, so the best of several puts counts.
+	least := uint64(math.MaxUint64)
+	for range 16 {
+		var before, after runtime.MemStats
+		p.offset++
+		runtime.ReadMemStats(&before)
+		_, err := p.s.Apply(rsm.Entry{Offset: p.offset, Command: command})
+		runtime.ReadMemStats(&after)
+
+		require.NoError(t, err)
+		require.NoError(t, p.s.Commit([]byte("position")))
+		least = min(least, after.TotalAlloc-before.TotalAlloc)
+	}
+
+	// The batch has the value under its key and in the history.
+	require.Less(t, least, uint64(2*size+size/2))
 }
 
 // A tableCounter counts the writes to tables.

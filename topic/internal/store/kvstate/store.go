@@ -8,6 +8,7 @@ import (
 	"encoding/binary"
 	"io"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -98,7 +99,6 @@ type store struct {
 	versions versions
 	traces   traces
 	changed  []string
-	buf      []byte
 
 	watchers   watchers
 	nextExpiry atomic.Int64 // as committed
@@ -286,8 +286,7 @@ func (t *change) put(op Op) {
 		}
 	}
 
-	t.s.buf = appendItem(t.s.buf[:0], it)
-	t.b.Set(itemKey(op.Key), t.s.buf)
+	t.set(itemKey(op.Key), func(b []byte) []byte { return appendItem(b, it) })
 	t.s.versions.update(op.Key, keyVersion{it.Revision, it.Expiry})
 
 	// Only the history needs the key within the item.
@@ -388,10 +387,9 @@ func (t *change) record() {
 	s := t.s
 	floor := t.s.meta.floor
 	key := historyKey(t.revision)
-	s.buf = appendItems(s.buf[:0], t.items)
-	t.b.Set(key, s.buf)
+	size := t.set(key, func(b []byte) []byte { return appendItems(b, t.items) })
 
-	s.meta.advance(t.revision, len(key)+len(s.buf))
+	s.meta.advance(t.revision, len(key)+size)
 	if s.meta.floor != floor {
 		t.b.DeleteRange(historyKey(floor+1), historyKey(s.meta.floor+1))
 	}
@@ -403,9 +401,17 @@ func (t *change) record() {
 	if s.meta.unmarked == 0 {
 		s.traces.endPart(t.revision, s.meta.floor)
 	}
+}
 
-	// One large change must not keep its memory.
-	if cap(s.buf) > 64<<10 {
-		s.buf = nil
-	}
+// buffers has the memory in which values are encoded, so that large changes reuse it and an idle store keeps none.
+var buffers = sync.Pool{New: func() any { return new([]byte) }}
+
+// set stores the value that encode appends to its argument, and returns its size.
+func (t *change) set(key []byte, encode func([]byte) []byte) int {
+	buf := buffers.Get().(*[]byte)
+	defer buffers.Put(buf)
+
+	*buf = encode((*buf)[:0])
+	t.b.Set(key, *buf)
+	return len(*buf)
 }
