@@ -208,12 +208,16 @@ func TestThePeersLearnOfARestartBeforeTheNodeLeadsAgain(t *testing.T) {
 		}
 		virtual.Sleep(3*election + tick/5)
 
-		c.stop(c.nodes[0])
-		c.startSeeking(c.nodes[0])
+		restarted := c.nodes[1]
+		c.stop(restarted)
+		c.startSeeking(restarted)
 		virtual.Sleep(fewRoundTrips)
-		for range 2 * election / tick {
-			c.requireFollow(g, c.nodes[0])
-			virtual.Sleep(tick / 2)
+		require.NoError(t, c.nodes[0].group(g).TransferLeadership(t.Context(), replicaOf(g, restarted.id)))
+
+		virtual.Sleep(fewRoundTrips)
+		for range election / time.Millisecond {
+			c.requireFollow(g, restarted)
+			virtual.Sleep(time.Millisecond)
 		}
 	})
 }
@@ -244,6 +248,7 @@ func TestManyGroupsStartAFewHundredAtATime(t *testing.T) {
 		defer c.stopAll()
 		virtual.Sleep(election / 2)
 		c.stopAll()
+		virtual.Sleep(fewRoundTrips) // or the last heartbeats would reach the new hosts
 
 		for _, n := range c.nodes {
 			c.startSeeking(n)
