@@ -225,7 +225,7 @@ type steleRunQueue struct {
 
 func (q *steleRunQueue) Note() string {
 	return "a queue with workers on all calling nodes; " +
-		"each calls Run, which waits until a record's ack is synced before it handles the next; no prefetch"
+		"each calls Run, which leases short jobs in pairs, and waits until their acks are synced"
 }
 
 // Work counts a record when Run calls the handler again or returns, because both
