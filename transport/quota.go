@@ -12,6 +12,10 @@ import (
 //
 // The requests of all clients together, with or without a user, may hold twice Bytes, or four
 // times QueueBytes.Calls up to 1 GiB if that is more. Further requests above 4 KiB wait unread.
+// On a node, the latter is half of MemoryBytes. The later calls of their clients wait too. Uploads that need
+// more than 2 s or have more than 2 MiB may fill only three quarters of that space, and those that do both only
+// half. If many must wait for each other, raise Bytes or MemoryBytes. Responses and the requests of members are
+// not counted.
 type UserLimits struct {
 	// Connections limits open connections. A client has one to each member, and while it reads a
 	// second, which is not counted. A further client is refused with RefusedBusy, and tries again.

@@ -9,6 +9,9 @@ import (
 )
 
 // A History is the series of points of one cluster.
+//
+// A new history does not replace the old one if its cluster started empty, if another cluster has continued its
+// history, or if its last point is missing from the store. The store may then have two current histories.
 type History struct {
 	Name string
 	// Cluster is the name of the cluster that wrote it. It is empty if that is unknown, as for a history that

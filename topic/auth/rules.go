@@ -215,6 +215,8 @@ func parseName(text string) (r rule, _ *RuleError) {
 //
 // A function that wraps it must pass ctx on. Through that, a node learns which users have no rule, and refuses their
 // clients, and which have the operation "mirror", and hides other topics from them.
+// A user with the rule "none" is refused even if that function grants more. A connected client whose user loses
+// the last rule gets no more metadata after a minute, until the user has a rule again.
 func (r *Rules) Authorize(ctx context.Context, a Access) bool {
 	if q := inquiry.From(ctx); q != nil {
 		r.answer(q, a.User)

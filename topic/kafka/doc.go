@@ -11,7 +11,34 @@
 //
 // Nodes learn each other's addresses by themselves. Clients can produce, fetch,
 // consume in classic groups and manage topics; Kafka transactions are refused.
-// docs/kafka.md lists the supported requests and the differences from Kafka.
+// docs/kafka.md lists the differences from Kafka.
+//
+// # Requests
+//
+// A listener advertises these requests and versions, and closes a connection that sends any other:
+//
+//   - ApiVersions 0-4, Metadata 0-12, DescribeCluster 0-1. No leader epochs. The in-sync replicas are those
+//     whose nodes are up.
+//   - Produce 3-8, InitProducerId 0-4. Idempotent or not; gzip, Snappy, LZ4 and zstd. Message formats before
+//     Kafka 0.11 are refused.
+//   - Fetch 4-12, ListOffsets 1-7. Long polls up to 30 s, from the leader, by topic name and without fetch
+//     sessions. A fetch waits for fetch.min.bytes only at the end of its partitions.
+//   - FindCoordinator 0-3, JoinGroup 0-9, SyncGroup 0-5, Heartbeat 0-4, LeaveGroup 0-5. The classic protocol,
+//     with static membership.
+//   - OffsetCommit 0-8, OffsetFetch 0-7, OffsetDelete 0. Leader epochs are not stored.
+//   - ListGroups 0-5, DescribeGroups 0-5, DeleteGroups 0-2. They cover native groups as well as Kafka's.
+//   - CreateTopics 0-7, DeleteTopics 0-6, CreatePartitions 0-3, DeleteRecords 0-2. No manual replica
+//     assignment. Config.DeleteGrace applies.
+//   - DescribeConfigs 0-4, AlterConfigs 0-2, IncrementalAlterConfigs 0-1. The topic configurations of
+//     docs/kafka.md. Broker configurations are read-only.
+//   - DescribeLogDirs 0-4, ListPartitionReassignments 0. The sizes of replicas, and the moves in progress.
+//   - DescribeAcls 0-3. SECURITY_DISABLED, as from a broker without an authorizer.
+//   - DescribeClientQuotas 0-1, DescribeUserScramCredentials 0, ListTransactions 0-1. The results are always
+//     empty.
+//   - SaslHandshake 0-1, SaslAuthenticate 0-2. PLAIN and OAUTHBEARER, without reauthentication.
+//
+// A node can have one listener. A request can name 30,000 topics and partitions. A fetch response has 4 MiB of
+// records, or one larger batch. A connection may be idle for 10 minutes.
 //
 // # Access
 //
@@ -30,6 +57,14 @@
 // and its earlier process is fenced. If no member returns after the coordinator has failed, the group
 // opens to native consumers after its longest session timeout and at least 15 seconds. Leader changes
 // can delay that. A group without offsets is removed about 10 minutes after its last member has left.
+//
+// The first member of a group gets its partitions after 10 ms. If another joins within 500 ms, the group waits
+// until none has joined for 500 ms. Like any later member, they may then wait for the first member's next
+// heartbeat. Where a native group with FromStart has not committed yet, Kafka consumers begin at the oldest
+// record.
+//
+// A group can have offsets in 4,096 topics. Commit metadata may have 4 KiB per partition, and 3 MiB for the
+// groups of one +coord partition.
 //
 // # Topics
 //
@@ -55,10 +90,11 @@
 //
 // zstd batches are stored as zstd, and other compressed ones as S2. If that saves an eighth or more,
 // they are also sent compressed. franz-go, librdkafka and sarama with a Version from 2.4 on get
-// Snappy, and other clients get gzip.
+// Snappy, and other clients get gzip. That conversion costs CPU time.
 //
 // A search by time finds the first record whose timestamp is not earlier. Once a request has read 1
 // GiB, it overlooks timestamps that are more than a minute ahead of their append time.
+// Logs have no time index, so the first search in a partition reads the partition. If it times out, repeat it.
 //
 // # Memory and connections
 //

@@ -25,6 +25,9 @@ const maxResponse = 64 << 10
 // An address is host:port, or a URL such as "https://a.shop/internal", to which [Path] is added.
 // An address without a scheme uses plain HTTP if config is nil, and otherwise HTTPS. config
 // holds the TLS settings for HTTPS, such as a private authority; nil trusts the system's authorities.
+// The server may offer HTTP/2, but must also offer HTTP/1.1. If a name in Join resolves to several machines,
+// the node dials their IP addresses, so set ServerName too. For a URL with a path, mount the listener at that
+// path plus [Path].
 //
 // The function connects directly, whatever HTTP_PROXY says, and follows no redirects. If a server
 // responds without upgrading the connection, the error gives the reason. It is a

@@ -19,6 +19,12 @@
 // connections once the server has stopped, and may need them to take over a disposable node's data.
 // So call the node's WaitToStop first, then the server's Shutdown, and then the node's Shutdown.
 //
+// Requests in progress can still use the node, unless it is disposable and has left the cluster. The server's
+// Shutdown waits for endless responses, so close their readers first. Another order loses no record, but fails
+// requests, or the handover of a partition with fewer than three replicas.
+//
+// The node closes its listener. To open the node again, route the path to a new one.
+//
 // # Protocol
 //
 // A connection begins with the opening handshake of a WebSocket (RFC 6455) over HTTP/1.1, with the
