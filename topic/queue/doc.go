@@ -7,7 +7,7 @@
 //
 // Applications reach queues through stele.Node:
 //
-//	q, err := node.CreateQueue(ctx, "emails", "sender", stele.QueueConfig{DeleteFinished: true})
+//	q, err := node.EnsureQueue(ctx, "emails", "sender", stele.QueueConfig{DeleteFinished: true})
 //	...
 //	err = q.Run(ctx, func(ctx context.Context, m stele.QueueMessage) error {
 //		return send(ctx, m.Value)
@@ -29,4 +29,10 @@
 // per partition, divided among the queues. Those that a forced recovery loses count as Removed. While
 // the store is unavailable, the jobs that were being copied to it wait, and others stay in the topic.
 // Its partitions appear in a node's status, in plans and in metrics.
+//
+// A job is postponed if its partition has more than 2,048 delayed jobs, or if it has been delayed or
+// retried for over a minute and keeps DeleteFinished or Retention.Age from freeing space. It keeps its
+// offset and attempts, can be canceled, and waits while the store is unavailable. The store keeps old
+// copies for up to ten minutes. A job over 256 KiB is never postponed, and counts towards its partition's
+// limit of 4,096.
 package queue

@@ -17,6 +17,13 @@ import (
 )
 
 // A DeadLetter is a record that a queue has copied to its dead-letter topic. The caller owns it.
+//
+// In that topic, the record has these headers:
+//
+//	stele-topic, stele-partition, stele-offset, stele-queue  where the job came from
+//	stele-attempts  the number of deliveries
+//	stele-reason    rejected or exhausted
+//	stele-error     the first 512 bytes of the last attempt's error, if there was one
 type DeadLetter struct {
 	topic.Record                // without the headers that the queue added
 	Offset       storage.Offset // in partition 0 of the dead-letter topic
@@ -139,6 +146,8 @@ func (q *Queue) CountLetters(ctx context.Context) (n int, err error) {
 // A topic.Reader and Kafka clients get every offset, and see it with the header stele-redrive.
 //
 // If the queue has no dead-letter topic, Redrive returns a *metastore.InvalidError.
+//
+// Readers of a mirror's destination skip the appended record in the same way.
 func (q *Queue) Redrive(ctx context.Context) (n int, err error) {
 	defer q.annotate(&err, "redrive")
 	return q.settleAll(ctx, false, func(DeadLetter) bool { return true })

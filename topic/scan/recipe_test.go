@@ -42,6 +42,22 @@ type totalsState struct {
 }
 
 // Run keeps the view current until the node closes or ctx ends. After any other error, it tries again.
+//
+// The view is not ready meanwhile. What happens next depends on the cause:
+//
+//   - A record breaks the view: Run tries it again, until a build handles or ignores it.
+//   - The topic is deleted: Run keeps its files, and waits for the topic to return.
+//   - The topic is restored or created again, a forced recovery loses records, or a tombstone is missed:
+//     Run renames the file and builds a new view. If that would be incomplete, it leaves the file alone.
+//   - Retention has passed the cursor (*OutOfRangeError): copy a newer file from another node.
+//
+// If a topic that has lost its first records is restored or recovered, no complete view can be built. The
+// saved one may have records that the topic lacks. To keep it, give it a new cursor:
+//
+//   - After a forced recovery, open a reader with the saved cursor and without RequireComplete, read up to
+//     the end, and save the view again.
+//   - After a restore, and before any producer resumes, open a reader at FromEnd, and save its cursor with
+//     the view. This is right only if the view had all of the backup's records.
 func (t *Totals) Run(ctx context.Context, node *stele.Node) {
 	for rebuild := false; ; {
 		err := t.follow(ctx, node, rebuild)
@@ -160,6 +176,9 @@ func (t *Totals) load(state *totalsState) error {
 }
 
 // save replaces the file atomically. If a crash undoes that, the view continues from the older file.
+// It also runs while the topic is idle, so that retention cannot remove the last records before they are
+// saved. If it takes over a second, WaitCaughtUp fails until it ends, so write a large view from a copy in
+// the background.
 func (t *Totals) save(view *totalsView) error {
 	cursor := view.reader.Cursor()
 	if cursor == view.state.Cursor {
@@ -181,6 +200,8 @@ func (t *Totals) save(view *totalsView) error {
 }
 
 // RemoveViews deletes all saved views in root, old ones included, except for those of the given topics.
+// Stop a topic's Run first. Call it at every start too, because the node may have been down when a topic
+// was given up.
 func RemoveViews(root string, keep []string) error {
 	dirs, err := os.ReadDir(root)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
