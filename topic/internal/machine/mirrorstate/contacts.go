@@ -43,7 +43,7 @@ type localSender struct{}
 
 // Changes reports whether r says more than a new contact and lag.
 func (r Report) Changes(stored Report) bool {
-	return r.Reason != stored.Reason || r.DivergedAt != stored.DivergedAt || r.Reopened != stored.Reopened
+	return r.Reason != stored.Reason || r.DivergedAt != stored.DivergedAt
 }
 
 // isDue reports whether a save includes c.
@@ -105,7 +105,6 @@ func (s *Server) hearOldSender(id ID) {
 			Contact:    s.now(),
 			Lag:        LagUnknown,
 			DivergedAt: last.DivergedAt,
-			Reopened:   last.Reopened,
 		}
 	})
 }
@@ -139,7 +138,6 @@ func asReplaced(last Report) Report {
 		Lag:        LagUnknown,
 		Reason:     replaced,
 		DivergedAt: last.DivergedAt,
-		Reopened:   last.Reopened,
 	}
 }
 
@@ -179,6 +177,7 @@ func (s *Server) current() *State {
 		state = *m.(*State)
 		state.streams = maps.Clone(state.streams)
 		state.reports = maps.Clone(state.reports)
+		state.forgotten = nil // no list shows them
 	})
 
 	s.mu.Lock()

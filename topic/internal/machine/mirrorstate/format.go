@@ -16,11 +16,11 @@ import (
 //	stream   source | partition | home | epoch | offset | guard | fingerprint | lost | active (a varint)
 //	streams  count | each stream, by rising name, incarnation and partition
 //	state    1 (1) | streams
-//	         2 (1) | streams | the report of each | origin       only if there is a report or an origin
+//	         2 (1) | streams | the report of each | origin | forgotten       only if it has any of those
 //	command  version (1) | 1 (open) | among | streams
 //	         version (1) | 2 (forget) | source
 //
-// The files report.go, origin.go, share.go, fingerprint.go and probe.go have the rest of what cluster version 11 has added.
+// The files report.go, origin.go, forgotten.go, share.go, fingerprint.go and probe.go have the rest of what cluster version 11 has added.
 //
 // A span is the body of a batch's relay clause, so that older clients and releases can read the batch. The
 // spans of package copystate are shorter. Its integers are little-endian.
@@ -36,7 +36,7 @@ import (
 //	    56    8  lost
 const (
 	version = 1
-	// fullState is the version of a state with reports or an origin.
+	// fullState is the version of a state with reports, an origin or forgotten streams.
 	fullState = 2
 
 	// SpanSize is the length by which a mirror's relay clause is recognized.
@@ -63,6 +63,8 @@ const (
 	opOrigin      = 10
 	opFingerprint = 11
 	opProbe       = 12
+
+	opForgetAndRemember = 13 // only a command
 )
 
 func begin(op byte) []byte { return []byte{version, op} }
@@ -200,6 +202,7 @@ func Read(data []byte) (*State, error) {
 			s.report([]streamReport{{stream.ID(), readReport(&d)}})
 		}
 		s.origin = readOrigin(&d)
+		s.forgotten = readForgotten(&d)
 	}
 	return s, d.End()
 }
@@ -207,7 +210,7 @@ func Read(data []byte) (*State, error) {
 // Append implements ext.Machine.
 func (s *State) Append(b []byte) []byte {
 	// Replicas of cluster version 10 must have the same bytes.
-	if len(s.reports) == 0 && s.origin == (Origin{}) {
+	if len(s.reports) == 0 && s.origin == (Origin{}) && len(s.forgotten) == 0 {
 		return s.AppendStreams(b)
 	}
 
@@ -216,8 +219,8 @@ func (s *State) Append(b []byte) []byte {
 	for _, stream := range streams {
 		b = s.reports[stream.ID()].append(b)
 	}
-	return s.origin.append(b)
+	return appendForgotten(s.origin.append(b), s.forgotten)
 }
 
-// AppendStreams encodes the state without its reports and its origin, which every release with mirrors can read.
+// AppendStreams encodes only the streams, which every release with mirrors can read.
 func (s *State) AppendStreams(b []byte) []byte { return appendStreams(append(b, version), s.Streams()) }

@@ -12,7 +12,7 @@ import (
 // A sender may have no open port, so it tells partition 0 of its destination how each of its streams fares. Reports need
 // cluster version 11, and backups leave them out. See format.go for the notation.
 //
-//	report   contact (a varint) | lag + 1 | reason (1) | detail | epoch | offset | reopened (1)
+//	report   contact (a varint) | lag + 1 | reason (1) | detail | epoch | offset
 //	command  version (1) | 6 (report) | count | each: stream ID (16) | report
 
 const (
@@ -22,7 +22,7 @@ const (
 	LagUnknown = -1
 
 	// minReportSize is the shortest encoding of a report.
-	minReportSize = 7
+	minReportSize = 6
 )
 
 // A Reason says why a stream has stopped. The values are on disk.
@@ -49,15 +49,13 @@ type Report struct {
 	// DivergedAt, if not zero, is a mark whose last record the source was seen to lack. The stream must not continue there
 	// merely because the source has since removed the evidence.
 	DivergedAt ext.Mark
-	// Reopened says that the stream was forgotten after it had diverged. A backup of its source may be of the other disk.
-	Reopened bool
 }
 
 func (r Report) append(b []byte) []byte {
 	b = binary.AppendVarint(b, r.Contact)
 	b = codec.AppendUvarints(b, r.Lag+1)
 	b = codec.AppendBytes(append(b, byte(r.Reason)), r.Detail)
-	return codec.AppendBool(appendMark(b, r.DivergedAt), r.Reopened)
+	return appendMark(b, r.DivergedAt)
 }
 
 func readReport(d *codec.Decoder) (r Report) {
@@ -66,7 +64,6 @@ func readReport(d *codec.Decoder) (r Report) {
 	r.Reason = Reason(d.Byte())
 	r.Detail = d.String(MaxDetail)
 	r.DivergedAt = readMark(d)
-	r.Reopened = d.Bool()
 	return r
 }
 

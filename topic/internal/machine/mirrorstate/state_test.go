@@ -45,12 +45,17 @@ func samples(t testing.TB) [][]byte {
 }
 
 var (
-	stuck    = streamReport{shop.ID(), Report{Contact: 10, Lag: 11, Reason: Diverged, Detail: "detail", DivergedAt: shop.Mark.Mark, Reopened: true}}
+	stuck    = streamReport{shop.ID(), Report{Contact: 10, Lag: 11, Reason: Diverged, Detail: "detail", DivergedAt: shop.Mark.Mark}}
 	restored = Origin{Topic: storage.Incarnation{12}, End: ext.Mark{Epoch: 13, Offset: 14}}
 )
 
 func samplesOfVersion11(t testing.TB) [][]byte {
-	commands := [][]byte{encodeReports(stuck), encodeOrigin(restored)}
+	commands := [][]byte{
+		encodeForgetAndRemember(shop.Name, shop.Source.Incarnation),
+		encodeOpen([]Stream{shop}, 0),
+		encodeReports(stuck),
+		encodeOrigin(restored),
+	}
 	s := stateOf(t, shop)
 	for _, command := range commands {
 		_, err := s.Apply(ext.Entry{}, command)
@@ -60,7 +65,7 @@ func samplesOfVersion11(t testing.TB) [][]byte {
 	return append(commands,
 		s.Append(nil),
 		sign(shop, begin(opRelatives)),
-		Reply{Open: true, Stream: shop, Report: stuck.Report}.encode(),
+		Reply{Open: true, Stream: shop, Report: stuck.Report, Forgotten: true}.encode(),
 		encodeFingerprint(15),
 		begin(opProbe),
 		encodeWholeList(),
