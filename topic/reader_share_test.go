@@ -33,29 +33,36 @@ func startRemoteReaders(t *testing.T) *remoteReaders {
 		}
 		return nil
 	})
+	c.produce("old")
 	return c
 }
 
 func (c *remoteReaders) open() *topic.Reader {
-	r, err := c.outside.Topics.NewReader(c.T.Context(), rig.At("orders", 0), topic.FromEnd())
+	r, err := c.outside.Topics.NewReader(c.T.Context(), rig.At("orders", 0), topic.FromStart())
 	require.NoError(c.T, err)
 	c.T.Cleanup(r.Close)
 	return r
 }
 
-// follow passes on what r fetches until ctx ends. It overwrites each value, as a caller may.
-func (c *remoteReaders) follow(ctx context.Context, r *topic.Reader) {
-	for {
-		v, err := r.Fetch(ctx, 1<<20)
-		if err != nil {
-			c.got <- err.Error()
-			return
+// follow starts a reader that passes on its values until ctx ends. It overwrites each, as a caller may.
+// The first fetch is never shared, so the reader first takes an old record, and then waits for pause.
+func (c *remoteReaders) follow(ctx context.Context, pause time.Duration) {
+	r := c.open()
+	go func() {
+		for record, err := range r.Records(ctx) {
+			if err != nil {
+				c.got <- err.Error()
+				return
+			}
+
+			c.got <- string(record.Value)
+			clear(record.Value)
+			if record.Offset == 0 {
+				time.Sleep(pause)
+			}
 		}
-		for v.Next() {
-			c.got <- string(v.Record().Value)
-			clear(v.Record().Value)
-		}
-	}
+	}()
+	require.Equal(c.T, "old", <-c.got)
 }
 
 func (c *remoteReaders) produce(value string) {
@@ -68,8 +75,10 @@ func TestRemoteReadersAtTheEndShareAFetch(t *testing.T) {
 		const readers, records = 50, 5
 		c := startRemoteReaders(t)
 		for range readers {
-			go c.follow(t.Context(), c.open())
+			c.follow(t.Context(), 0)
 		}
+		rig.Pass(10 * time.Millisecond)
+		c.fetches.Store(0)
 
 		for i := range records {
 			c.produce(fmt.Sprint(i))
@@ -89,7 +98,7 @@ func TestReadersThatShareAFetchEndSeparately(t *testing.T) {
 			ctx, stop := context.WithCancel(t.Context())
 			defer stop()
 			stops = append(stops, stop)
-			go c.follow(ctx, c.open())
+			c.follow(ctx, 0)
 			rig.Pass(10 * time.Millisecond)
 		}
 
@@ -111,20 +120,43 @@ func TestReadersThatShareALostFetchRetryTogether(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		const callTimeout = 10 * time.Second
 		c := startRemoteReaders(t)
-		readers := []*topic.Reader{c.open(), c.open(), c.open()}
+		began := time.Now().Add(time.Second)
+		const readers = 3
+		for range readers {
+			c.follow(t.Context(), time.Until(began))
+		}
 		c.produce("news")
 
+		rig.Pass(time.Until(began) - 10*time.Millisecond)
 		c.Isolate(c.outside.ID, true)
-		began := time.Now()
-		for _, r := range readers {
-			go c.follow(t.Context(), r)
-		}
-		rig.Pass(10 * time.Millisecond)
+		rig.Pass(100 * time.Millisecond)
 		c.Isolate(c.outside.ID, false)
 
 		for range readers {
 			require.Equal(t, "news", <-c.got)
 		}
 		require.InDelta(t, callTimeout, time.Since(began), float64(time.Second))
+	})
+}
+
+// The response to a shared fetch may have left before the call began.
+func TestTheFirstFetchOfACallIsItsOwn(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		c := startRemoteReaders(t)
+		r := c.open()
+		for _, err := range r.Records(t.Context()) {
+			require.NoError(t, err)
+			break
+		}
+		c.follow(t.Context(), 0)
+		rig.Pass(10 * time.Millisecond)
+
+		before := c.fetches.Load()
+		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+		defer cancel()
+		for _, err := range r.Records(ctx) {
+			require.ErrorIs(t, err, context.DeadlineExceeded)
+		}
+		require.Greater(t, c.fetches.Load(), before)
 	})
 }
