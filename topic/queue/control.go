@@ -17,7 +17,7 @@ import (
 // every partition has stored that, and none grants a lease. Jobs that are leased can finish, delays
 // run on, and producers are not affected. Pausing a paused queue does nothing.
 //
-// While jobs are leased, Pause takes up to 100 ms longer, so that none that [Queue.Run] has leased ahead
+// While jobs are leased, Pause takes up to 100 ms longer for each 32 partitions, so that none that [Queue.Run] has leased ahead
 // starts afterwards. A job that is still on its way to an idle worker can start.
 //
 // It needs cluster version 6. Errors include ErrNotFound and *metastore.ClusterVersionError.

@@ -103,8 +103,8 @@ func TestAJobPassesOverClientsThatDoNotTakeIt(t *testing.T) {
 	}
 	for name, fault := range faults {
 		t.Run(name, func(t *testing.T) {
-			for _, want := range []struct{ faulty, rounds int }{{1, 0}, {7, 1}} {
-				withCrowd(t, want.faulty+1, func(c *crowd) {
+			for _, want := range []struct{ clients, faulty, rounds int }{{12, 11, 0}, {20, 1, 0}, {20, 7, 1}} {
+				withCrowd(t, want.clients, func(c *crowd) {
 					for i := range want.faulty {
 						fault(c, i)
 					}
