@@ -15,6 +15,9 @@ import (
 // stop if either fails. A change that ends with three voters needs no such wait: the cluster survives the
 // death of any one learner, during the change and after it. Such a promotion is called early.
 //
+// Two learners do die together if they run the same faulty build. So a learner asks early only while its program
+// is waiting for the vote, and would therefore also have lived until an ordinary promotion.
+//
 // The learners request it with a method of their own. A leader could not tell an ordinary request that
 // comes early from one that is due, and would promote a single learner.
 
@@ -114,9 +117,11 @@ func (p *Promoter) pause(ctx context.Context) error {
 		_, changed := p.cfg.Leader() // on a metastore.Store, this also signals a new configuration
 		wait := time.Until(end)
 
-		if p.early.due(p.cfg.Conf(), p.cfg.Replica, time.Now()) {
-			// The ordinary request reports what stands in the way. A leader of an older release refuses this one.
-			_, _ = p.cfg.callLeader(ctx, p.cfg.Timeout, methodPromoteEarly, p.cfg.Says.Encode())
+		if p.cfg.Awaited != nil && p.early.due(p.cfg.Conf(), p.cfg.Replica, time.Now()) {
+			if p.cfg.Awaited() {
+				// The ordinary request reports what stands in the way. A leader of an older release refuses this one.
+				_, _ = p.cfg.callLeader(ctx, p.cfg.Timeout, methodPromoteEarly, p.cfg.Says.Encode())
+			}
 			wait = min(time.Until(end), earlyEvery)
 		}
 

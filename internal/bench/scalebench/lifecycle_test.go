@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/longtest"
@@ -54,9 +55,11 @@ func TestOneNodeGrowsToThreeWithinASecond(t *testing.T) {
 			for i := range 3 {
 				c.Start(i)
 			}
+			var programs errgroup.Group
 			for i := range 3 {
-				require.NoError(c.T, c.Node(i).WaitInSync(c.T.Context()))
+				programs.Go(func() error { return c.Node(i).WaitInSync(c.T.Context()) })
 			}
+			require.NoError(c.T, programs.Wait())
 			c.T.Logf("in sync after %v", time.Since(began))
 			require.Less(c.T, time.Since(began), time.Second)
 
@@ -93,6 +96,26 @@ func TestAJoinerThatDiesAtOnceStopsNothing(t *testing.T) {
 			})
 		}
 	}
+}
+
+// Two nodes with the same faulty build die together.
+func TestTwoJoinersThatFailAtTheirStartStopNothing(t *testing.T) {
+	testcluster.Run(t, testcluster.Options{Nodes: 1}, func(c *testcluster.Cluster) {
+		startSingleNode(c)
+		c.Sleep(15 * time.Second) // the leader is no longer new
+
+		joiners := []int{c.Add(), c.Add()}
+		for _, i := range joiners {
+			c.Start(i)
+		}
+		c.Sleep(1500 * time.Millisecond)
+		for _, i := range joiners {
+			c.Kill(i)
+		}
+
+		c.Sleep(5 * time.Second)
+		require.NoError(c.T, writeOn(c, 0))
+	})
 }
 
 // startFourVoters starts a cluster without topics, from which one node can leave.

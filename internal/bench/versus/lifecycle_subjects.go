@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/stelelog/stele"
 )
 
@@ -29,12 +31,11 @@ func (s *steleSubject) AddNodes(ctx context.Context, root string, n int) error {
 		s.nodes = append(s.nodes, node)
 	}
 
+	var programs errgroup.Group
 	for _, node := range s.nodes {
-		if err := node.WaitInSync(ctx); err != nil {
-			return err
-		}
+		programs.Go(func() error { return node.WaitInSync(ctx) })
 	}
-	return nil
+	return programs.Wait()
 }
 
 func (s *steleSubject) RemoveLastNode(ctx context.Context) error {
