@@ -60,6 +60,8 @@ func (n *Network) sampleDisk() {
 func (n *Network) RecordImpairments(ctx context.Context) {
 	meta := n.parts.Load().Meta
 	self := n.roster.Load().self
+	n.sampleDisk() // or a node that leads at once would record that its disk has recovered
+
 	for {
 		select {
 		case <-n.prober.news:
