@@ -14,6 +14,9 @@ import (
 // hangupDelay is the time that a terminal gets to close after its SIGHUP.
 const hangupDelay = time.Second
 
+// underNohup is read at the start, because a program's own handler for SIGHUP hides that the signal was ignored.
+var underNohup = signal.Ignored(syscall.SIGHUP)
+
 // StopSignals returns the signals that ask a node to stop, until release is called. They are SIGTERM, Ctrl-C, and
 // the SIGHUP of a terminal that has closed.
 //
@@ -24,7 +27,7 @@ func StopSignals() (_ <-chan os.Signal, release func()) {
 	signal.Notify(stops, os.Interrupt, syscall.SIGTERM)
 
 	hangups := make(chan os.Signal, 1)
-	if !signal.Ignored(syscall.SIGHUP) { // nohup asks to outlive the terminal
+	if !underNohup { // nohup asks to outlive the terminal
 		signal.Notify(hangups, syscall.SIGHUP)
 	}
 
