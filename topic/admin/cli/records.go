@@ -70,7 +70,7 @@ func brokenResponse(addr string, err error) error {
 	if errors.Is(err, api.ErrMalformed) {
 		return &client.RemoteError{
 			Outcome:  stele.OutcomeRefused,
-			Text:     fmt.Sprintf("the answer of %s: %v", addr, err),
+			Text:     fmt.Sprintf("the answer of %s: %v; check the prefix in -http", addr, err),
 			Answered: true,
 		}
 	}

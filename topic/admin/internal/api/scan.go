@@ -33,8 +33,8 @@ func ReadPage(body io.Reader, each func(*RawRecord)) (page ScanPage, err error) 
 		each(&record)
 	}
 
-	// A line without its line feed is either whole JSON, or has been cut off.
-	if err != nil && !json.Valid(line) {
+	// A line without its line feed is whole JSON, has been cut off, or is the page of some other server.
+	if err != nil && !json.Valid(line) && (len(line) == 0 || line[0] == '{') {
 		return page, err
 	}
 	if err := json.Unmarshal(line, &page); err != nil {
