@@ -77,8 +77,8 @@ type ProducerBatch struct {
 // that. Readers see only records that a quorum has.
 //
 // With AcksLeader and AcksNone, every position has the offset NoOffset, and a failure
-// after the acknowledgement is only logged and counted in Stats.Lost. ProduceIf always
-// waits for a quorum.
+// after the acknowledgement is logged, counted in Stats.Lost, and returned by the next Flush
+// or Close. ProduceIf always waits for a quorum.
 type Acks uint8
 
 const (
