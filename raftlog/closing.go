@@ -57,6 +57,25 @@ func (l *loop) peerClosing(node NodeID) {
 	}
 }
 
+// peerRestarted ends the effect of a node's notice that it is closing, if there was one. The node opens its
+// replicas one by one, and a transfer to one that is not open yet would pause writes for an election timeout.
+// So each of them must respond again before it can be a successor.
+func (l *loop) peerRestarted(node NodeID) {
+	if !l.closing.has(node) {
+		return
+	}
+	delete(l.closing.peers, node)
+
+	for _, g := range l.groups {
+		peers := g.loop.core.contacts.peers
+		for i := range peers {
+			if g.node(peers[i].replica) == node {
+				peers[i].reopening = true
+			}
+		}
+	}
+}
+
 // expireClosing is called on each tick.
 func (l *loop) expireClosing() {
 	maps.DeleteFunc(l.closing.peers, func(_ NodeID, heard int) bool {
@@ -66,6 +85,11 @@ func (l *loop) expireClosing() {
 
 // isClosing reports whether the node of r has said that it is closing.
 func (c *Core) isClosing(r ReplicaID) bool { return c.closing != nil && c.closing(r) }
+
+// isReopening reports whether r was in contact until its node restarted a moment ago, and has not responded since.
+func (c *Core) isReopening(r ReplicaID) bool {
+	return c.heardRecently(r) && c.contacts.find(r).reopening
+}
 
 // passOverClosing cancels a transfer to a replica whose node is closing, and tries the next successor.
 func (c *Core) passOverClosing() {

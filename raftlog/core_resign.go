@@ -81,8 +81,11 @@ func (c *Core) advanceResignation() {
 		return
 	}
 
-	if urgent := y.resigned || c.disk == DiskDamaged; urgent && !stalled && len(c.contacts.peers) == 0 {
-		return // newly elected and no follower has responded yet; CheckQuorum bounds the wait
+	// A successor may be about to respond. CheckQuorum bounds the wait of a new leader, and a replica
+	// counts as reopening for at most an election timeout.
+	expected := len(c.contacts.peers) == 0 || slices.ContainsFunc(c.conf.Voters, c.isReopening)
+	if urgent := y.resigned || c.disk == DiskDamaged; urgent && !stalled && expected {
+		return
 	}
 
 	if stalled || y.resigned {
@@ -140,11 +143,12 @@ func (c *Core) bestSuccessor(except ...ReplicaID) ReplicaID {
 }
 
 // transferTargets returns the possible transfer targets: the other incoming voters that have responded
-// within an election timeout, and are not closing.
+// within an election timeout, and are neither closing nor reopening.
 func (c *Core) transferTargets() []Progress {
 	return slices.DeleteFunc(c.progress(), func(p Progress) bool {
 		active := p.SinceContact >= 0 && p.SinceContact <= c.opts.ElectionTicks
-		return p.Replica == c.self || !active || !slices.Contains(c.conf.Voters, p.Replica) || c.isClosing(p.Replica)
+		restarting := c.isClosing(p.Replica) || c.isReopening(p.Replica)
+		return p.Replica == c.self || !active || !slices.Contains(c.conf.Voters, p.Replica) || restarting
 	})
 }
 

@@ -122,7 +122,7 @@ func (l *loop) pingFirst(node NodeID) {
 
 // peerOpened handles the notice that another replica of g has opened without a leader.
 func (l *loop) peerOpened(g *Group, node NodeID) {
-	delete(l.closing.peers, node) // it has restarted
+	l.peerRestarted(node)
 
 	l.processIfDirty(g)
 	if g.loop.core.isLeader() {

@@ -337,3 +337,50 @@ func TestAHostThatHasClosedTakesLeadershipAgainAfterItsRestart(t *testing.T) {
 		})
 	}
 }
+
+// reopenFirstGroup closes a host, and restarts it with only its first group open so far.
+func (c *cluster) reopenFirstGroup(n *node) {
+	c.closeTogether(n)
+	virtual.Sleep(fewRoundTrips)
+
+	all := c.groups
+	c.groups = all[:1]
+	c.startSeeking(n)
+	c.groups = all
+	virtual.Sleep(fewRoundTrips)
+}
+
+func TestLeadershipPassesOverAReplicaThatHasNotReopened(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		const g = 2
+		c := startLedByFirst(t, 3, 2)
+		defer c.stopAll()
+
+		// The second node is the first choice among equal successors.
+		c.reopenFirstGroup(c.nodes[1])
+		began := time.Now()
+		require.NoError(t, c.nodes[0].group(g).Resign(t.Context()))
+		require.Less(t, time.Since(began), fewRoundTrips)
+		require.Same(t, c.nodes[2], c.leader(g))
+	})
+}
+
+func TestALeaderThatResignsWaitsForAReplicaToReopen(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		const g = 2
+		c := startLedByFirst(t, 3, 2)
+		defer c.stopAll()
+		c.reopenFirstGroup(c.nodes[1])
+		c.reopenFirstGroup(c.nodes[2])
+
+		resigned := make(chan error, 1)
+		go func() { resigned <- c.nodes[0].group(g).Resign(t.Context()) }()
+		virtual.Sleep(tick)
+
+		c.stop(c.nodes[2])
+		c.startSeeking(c.nodes[2])
+		virtual.Sleep(fewRoundTrips)
+		require.Equal(t, raftlog.RoleLeaderActive, c.nodes[2].group(g).Status().Role)
+		require.NoError(t, <-resigned)
+	})
+}
