@@ -7,7 +7,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/request"
+	"github.com/stelelog/stele/topic/internal/producer/route"
 )
 
 // target is the presumed leader of a partition.
@@ -74,6 +74,6 @@ func (m *Manager) noteRoute(a address, p metastore.Partition, node storage.NodeI
 	case errors.As(err, &notLeader):
 		m.routes.Failed(a, p, node, time.Now(), false, notLeader)
 	case raftlog.OutcomeOf(err) != raftlog.OutcomeRefused:
-		m.routes.Failed(a, p, node, time.Now(), request.IsUnknown(err), nil)
+		m.routes.Failed(a, p, node, time.Now(), route.IsSilence(err), nil)
 	}
 }

@@ -3,6 +3,8 @@
 package route
 
 import (
+	"context"
+	"errors"
 	"maps"
 	"sync"
 	"time"
@@ -11,6 +13,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/producer"
+	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -40,6 +43,12 @@ type hint struct {
 // AvoidSilentFor is how long an unresponsive node is avoided, even if others name it as leader.
 // A slow leader is tried again afterwards.
 const AvoidSilentFor = producer.FirstAttempt
+
+// IsSilence reports whether a call ended because the wait for its response was given up. A broken connection is
+// no silence: the node may restart and lead again at once, and while it is down, calls to it fail without a wait.
+func IsSilence(err error) bool {
+	return request.IsUnknown(err) && (errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled))
+}
 
 // Find returns the node to try, and whether it is believed to lead. An old guess counts as
 // believed, so that it is retried.
@@ -84,7 +93,7 @@ func (c *Cache) Found(a wire.Address, node storage.NodeID) {
 }
 
 // Failed records a failed call to node. The next attempt goes to the leader that it named, or
-// else to the next replica. silent means that it did not respond.
+// else to the next replica. silent means that it did not respond; see IsSilence.
 func (c *Cache) Failed(
 	a wire.Address,
 	p metastore.Partition,

@@ -1,6 +1,8 @@
 package route
 
 import (
+	"context"
+	"io"
 	"testing"
 	"time"
 
@@ -44,6 +46,14 @@ func TestASilentNodeIsAskedAgain(t *testing.T) {
 			require.Equal(t, 2, asked[1], "%v", asked)
 		})
 	}
+}
+
+func TestOnlyACallThatWasGivenUpShowsSilence(t *testing.T) {
+	require.True(t, IsSilence(raftlog.Unknown(context.DeadlineExceeded)))
+	require.True(t, IsSilence(raftlog.Unknown(context.Canceled)))
+
+	require.False(t, IsSilence(raftlog.Unknown(io.EOF)), "the connection broke")
+	require.False(t, IsSilence(raftlog.Retry(context.DeadlineExceeded)), "the request was not sent")
 }
 
 // A replica with a stalled disk keeps naming a former leader.
