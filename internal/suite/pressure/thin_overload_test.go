@@ -5,6 +5,7 @@ package pressure
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -60,31 +61,47 @@ func TestSlowUploadsOutlastAnOverloadThatPasses(t *testing.T) {
 
 func TestASlowUploadEndsInAnOverloadThatLasts(t *testing.T) {
 	longtest.SkipSlow(t)
-	onSmallCluster(t, func(c *cluster) {
-		p := c.uploader(0)
-		c.network.SetLink(client, pipenet.Link{Delay: linkDelay, BitsPerSecond: 50_000_000})
-		c.diskRate.Store(2 << 20)
 
-		// These writes take each byte of the leader's capacity as soon as it is free.
-		leader := c.Node(c.Leader(orders, 0))
-		value := noise(900 << 10)
-		ctx, stop := context.WithCancel(c.Context())
-		var load sync.WaitGroup
-		defer load.Wait()
-		defer stop()
-		for range 40 {
-			other := c.producer(leader, stele.ProducerConfig{})
-			load.Go(func() {
-				for ctx.Err() == nil {
-					_, _ = other.Produce(ctx, orders, stele.Record{Value: value[:256<<10]})
-				}
-			})
-		}
-		time.Sleep(2 * time.Second)
+	// In about half of the runs an attempt gets in by chance. The call then rightly waits until it knows the outcome.
+	refused := false
+	for runs := 0; !refused; runs++ {
+		require.Less(t, runs, 30, "the load does not keep the upload out")
 
-		err := c.failsWithin(45*time.Second, func(ctx context.Context) error {
-			return withoutResult(p.Produce(ctx, orders, stele.Record{Value: value}))
+		onSmallCluster(t, func(c *cluster) {
+			value := noise(900 << 10)
+			err := c.uploadBesideOverload(value)
+			refused = !slices.ContainsFunc(c.Read(orders), func(r stele.TopicRecord) bool { return len(r.Value) == len(value) })
+			if refused {
+				require.NotErrorIs(c, err, context.Canceled, "the call has not ended")
+				require.Equal(c, stele.OutcomeRetry, stele.OutcomeOf(err))
+			}
 		})
-		require.Equal(c, stele.OutcomeRetry, stele.OutcomeOf(err))
-	})
+	}
+}
+
+// uploadBesideOverload writes value without a deadline, and cancels the call after 45 s.
+func (c *cluster) uploadBesideOverload(value []byte) error {
+	p := c.uploader(0)
+	c.network.SetLink(client, pipenet.Link{Delay: linkDelay, BitsPerSecond: 50_000_000})
+	c.diskRate.Store(2 << 20)
+	defer time.Sleep(time.Minute) // for the leader to commit what it has taken
+
+	// These writes take each byte of the leader's capacity as soon as it is free.
+	leader := c.Node(c.Leader(orders, 0))
+	ctx, stop := context.WithCancel(c.Context())
+	var load sync.WaitGroup
+	defer load.Wait()
+	defer stop()
+	for range 40 {
+		other := c.producer(leader, stele.ProducerConfig{})
+		load.Go(func() {
+			for ctx.Err() == nil {
+				_, _ = other.Produce(ctx, orders, stele.Record{Value: value[:256<<10]})
+			}
+		})
+	}
+	time.Sleep(2 * time.Second)
+
+	defer time.AfterFunc(45*time.Second, stop).Stop()
+	return withoutResult(p.Produce(ctx, orders, stele.Record{Value: value}))
 }
