@@ -127,7 +127,8 @@ func TestAChangeIsNotTakenForARepetitionOnAFullDisk(t *testing.T) {
 		virtual.Sleep(5 * time.Second)
 		require.NoError(f, n.DeleteTopic(f.Ctx, "gone", stele.WithGrace(0)))
 
-		soon := func() context.Context { return f.Within(time.Second) }
+		// The deadline falls between two attempts. One that it interrupted would have an unknown outcome.
+		soon := func() context.Context { return f.Within(1050 * time.Millisecond) }
 		report := schedule.Item{ID: "report", Topic: "sales", Repeat: "@daily"}
 		add := func(change func(*schedule.Item)) error {
 			changed := report
