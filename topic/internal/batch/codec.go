@@ -52,6 +52,7 @@ func (p *packer) compress(codec record.Codec, src []byte) ([]byte, record.Codec)
 		if need := s2.MaxEncodedLen(len(src)); len(p.scratch) < need {
 			p.scratch = make([]byte, need)
 		}
+		//lint:ignore SA1019 CodecS2 is a stored format, which the successor of S2 does not write.
 		packed = s2.Encode(p.scratch, src)
 	case record.CodecZstd:
 		if p.zstd == nil {
