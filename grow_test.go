@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/freeport"
@@ -24,12 +25,12 @@ func grow(ctx context.Context, dirs, addrs []string, secret []byte) (nodes []*st
 		nodes = append(nodes, node)
 	}
 
+	// Each call waits until the topics have been copied to its node. That is fastest if all nodes wait at once.
+	var waits errgroup.Group
 	for _, node := range nodes {
-		if err := node.WaitInSync(ctx); err != nil { // waits until the topics have been copied to it
-			return nodes, err
-		}
+		waits.Go(func() error { return node.WaitInSync(ctx) })
 	}
-	return nodes, nil
+	return nodes, waits.Wait()
 }
 
 // singleNodeDir returns the directory that the README's first program leaves.
