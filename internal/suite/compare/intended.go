@@ -19,6 +19,12 @@ var intended = []change{{
 	scenario: "; crawl of ",
 	figures:  "replication_stalled/(during|after)/listed",
 	reason:   "A leader whose link crawls hands over, and is listed for as long as it avoids leadership.",
+}, {
+	releases: []string{"99c75702", "7e73f899"},
+	scenario: "^seed 1: ",
+	figures:  "produce-async/during/p95-ms",
+	reason: "A restarted member serves within milliseconds instead of seconds, so it takes calls before catching up stalls its slow disk. " +
+		"On both builds that disk stalls, and the member's own calls wait meanwhile.",
 }}
 
 // splitIntended separates the regressions from the figures that a listed change explains.
