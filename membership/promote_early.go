@@ -120,7 +120,7 @@ func (p *Promoter) pause(ctx context.Context) error {
 		if p.cfg.Awaited != nil && p.early.due(p.cfg.Conf(), p.cfg.Replica, time.Now()) {
 			if p.cfg.Awaited() {
 				// The ordinary request reports what stands in the way. A leader of an older release refuses this one.
-				_, _ = p.cfg.callLeader(ctx, p.cfg.Timeout, methodPromoteEarly, p.cfg.Says.Encode())
+				_, _ = p.cfg.callLeader(ctx, p.cfg.Timeout, methodPromoteEarly, p.cfg.Says.encode())
 			}
 			wait = min(time.Until(end), earlyEvery)
 		}
