@@ -7,9 +7,9 @@ import (
 	"io/fs"
 	"time"
 
+	"github.com/stelelog/stele/internal/engine/batch"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/batch"
 )
 
 // AdoptConfig identifies a directory without an incarnation marker on a stopped node, and the

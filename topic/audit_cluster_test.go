@@ -7,8 +7,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/engine/rig"
 	"github.com/stelelog/stele/internal/testkit/virtual"
-	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 func TestMetadataDigestsAreNotKept(t *testing.T) {

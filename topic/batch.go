@@ -3,8 +3,8 @@ package topic
 import (
 	"time"
 
+	"github.com/stelelog/stele/internal/engine/batch"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/record"
 )
 

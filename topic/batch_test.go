@@ -15,12 +15,12 @@ import (
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
+	"github.com/stelelog/stele/internal/engine/batch"
+	"github.com/stelelog/stele/internal/engine/partition"
+	"github.com/stelelog/stele/internal/engine/rig"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/batch"
-	"github.com/stelelog/stele/topic/internal/partition"
-	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 var rewrite = flag.Bool("rewrite", false, "write the golden files anew")

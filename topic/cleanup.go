@@ -11,18 +11,18 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/engine/admit"
+	"github.com/stelelog/stele/internal/engine/batch"
+	"github.com/stelelog/stele/internal/engine/ext"
+	"github.com/stelelog/stele/internal/engine/partition"
+	"github.com/stelelog/stele/internal/engine/producer"
+	"github.com/stelelog/stele/internal/engine/request"
+	"github.com/stelelog/stele/internal/engine/upkeep/retention"
+	"github.com/stelelog/stele/internal/engine/wire"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/admit"
-	"github.com/stelelog/stele/topic/internal/batch"
-	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/partition"
-	"github.com/stelelog/stele/topic/internal/producer"
-	"github.com/stelelog/stele/topic/internal/request"
-	"github.com/stelelog/stele/topic/internal/upkeep/retention"
-	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // ErrRecordsHeld rejects the deletion or compaction of records that a work queue, a child

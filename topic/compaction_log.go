@@ -6,12 +6,12 @@ import (
 	"sync"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/engine/batch"
+	"github.com/stelelog/stele/internal/engine/ext"
+	"github.com/stelelog/stele/internal/engine/machine/compact"
+	"github.com/stelelog/stele/internal/engine/partition"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/batch"
-	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/machine/compact"
-	"github.com/stelelog/stele/topic/internal/partition"
 )
 
 // A compactor starts a manager's compaction worker when it is first needed.

@@ -7,10 +7,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/engine/rig"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
-	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 // Topics that cannot be sealed because their only node is down do not delay the deletion of

@@ -7,15 +7,15 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/engine/local"
+	"github.com/stelelog/stele/internal/engine/request"
+	"github.com/stelelog/stele/internal/engine/upkeep/gc"
+	"github.com/stelelog/stele/internal/engine/upkeep/planner"
+	"github.com/stelelog/stele/internal/engine/wire"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/local"
-	"github.com/stelelog/stele/topic/internal/request"
-	"github.com/stelelog/stele/topic/internal/upkeep/gc"
-	"github.com/stelelog/stele/topic/internal/upkeep/planner"
-	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // Drain makes this node's producers reject new records with ErrDraining. It returns the bytes

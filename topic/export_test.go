@@ -3,11 +3,11 @@ package topic
 import (
 	"context"
 
+	"github.com/stelelog/stele/internal/engine/partition"
+	"github.com/stelelog/stele/internal/engine/request"
+	"github.com/stelelog/stele/internal/engine/upkeep/gc"
+	"github.com/stelelog/stele/internal/engine/wire"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/partition"
-	"github.com/stelelog/stele/topic/internal/request"
-	"github.com/stelelog/stele/topic/internal/upkeep/gc"
-	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // HasLeft checks with a partition's group that a replica has left it.

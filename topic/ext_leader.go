@@ -6,16 +6,16 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/engine/batch"
+	"github.com/stelelog/stele/internal/engine/ext"
+	"github.com/stelelog/stele/internal/engine/local"
+	"github.com/stelelog/stele/internal/engine/partition"
+	"github.com/stelelog/stele/internal/engine/request"
+	"github.com/stelelog/stele/internal/engine/send"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/batch"
-	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/local"
-	"github.com/stelelog/stele/topic/internal/partition"
-	"github.com/stelelog/stele/topic/internal/request"
-	"github.com/stelelog/stele/topic/internal/send"
 )
 
 const (

@@ -4,8 +4,8 @@ import (
 	"context"
 	"math"
 
-	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/wire"
+	"github.com/stelelog/stele/internal/engine/ext"
+	"github.com/stelelog/stele/internal/engine/wire"
 )
 
 // CheckWrite implements ext.Host. Members of every release check a request's rights before they look at

@@ -10,10 +10,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/engine/request"
+	"github.com/stelelog/stele/internal/engine/wire"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/request"
-	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 func exampleFill() (wire.FillRequest, wire.FillCut) {

@@ -7,11 +7,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/engine/rig"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 // calls returns every client call of a node's manager.

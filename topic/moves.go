@@ -9,14 +9,14 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/engine/local"
+	"github.com/stelelog/stele/internal/engine/request"
+	"github.com/stelelog/stele/internal/engine/upkeep/move"
+	"github.com/stelelog/stele/internal/engine/upkeep/planner"
+	"github.com/stelelog/stele/internal/engine/wire"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/local"
-	"github.com/stelelog/stele/topic/internal/request"
-	"github.com/stelelog/stele/topic/internal/upkeep/move"
-	"github.com/stelelog/stele/topic/internal/upkeep/planner"
-	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // MovePhase is the stage of a replica move.

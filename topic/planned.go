@@ -1,9 +1,9 @@
 package topic
 
 import (
+	"github.com/stelelog/stele/internal/engine/upkeep/planner"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
-	"github.com/stelelog/stele/topic/internal/upkeep/planner"
 )
 
 // PlanReason is the purpose of a planned move. It is a uint8, and its String method returns "drain",

@@ -7,11 +7,11 @@ import (
 	"io"
 	"slices"
 
+	"github.com/stelelog/stele/internal/engine/batch"
+	"github.com/stelelog/stele/internal/engine/machine/compact"
+	"github.com/stelelog/stele/internal/engine/request"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/batch"
-	"github.com/stelelog/stele/topic/internal/machine/compact"
-	"github.com/stelelog/stele/topic/internal/request"
 )
 
 // survivors reads the records that compaction kept from the trimmed part of a quarantined log.

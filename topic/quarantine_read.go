@@ -8,11 +8,11 @@ import (
 	"iter"
 	"slices"
 
+	"github.com/stelelog/stele/internal/engine/batch"
+	"github.com/stelelog/stele/internal/engine/request"
+	"github.com/stelelog/stele/internal/engine/wire"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/batch"
-	"github.com/stelelog/stele/topic/internal/request"
-	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // QuarantineSource names a log in quarantine.

@@ -8,11 +8,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/engine/rig"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 // session is a long-lived reader with checks of its guarantees.

@@ -9,11 +9,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/engine/rig"
+	"github.com/stelelog/stele/internal/engine/wire"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/rig"
-	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // remoteReaders is a cluster with a node that has no replica of orders/0.

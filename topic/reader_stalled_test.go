@@ -9,10 +9,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/engine/rig"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 // A reader leaves a local replica whose disk hangs, and returns once it has caught up.

@@ -4,8 +4,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/engine/batch"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/batch"
 )
 
 // unreadRecords holds what Reader.Records has fetched and not yet yielded. It keeps its place inside

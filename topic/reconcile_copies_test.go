@@ -6,8 +6,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/engine/local"
 	"github.com/stelelog/stele/metastore"
-	"github.com/stelelog/stele/topic/internal/local"
 )
 
 // withLostLogs returns a reconciler whose copies of lost logs take every slot, while one more waits.

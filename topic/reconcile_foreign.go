@@ -9,9 +9,9 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/engine/local"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/local"
 )
 
 // foreignDirs queues reports of foreign directories: topic directories whose incarnation marker

@@ -12,10 +12,10 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/engine/local"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/local"
 )
 
 // purge durably detaches the replicas of deleted and unknown topics, and moves their

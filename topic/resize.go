@@ -4,11 +4,11 @@ import (
 	"cmp"
 	"context"
 
+	"github.com/stelelog/stele/internal/engine/admit"
+	"github.com/stelelog/stele/internal/engine/request"
 	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
-	"github.com/stelelog/stele/topic/internal/admit"
-	"github.com/stelelog/stele/topic/internal/request"
 )
 
 // AddPartitions raises a topic's number of partitions to total and waits until the new ones

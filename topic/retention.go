@@ -6,13 +6,13 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/engine/batch"
+	"github.com/stelelog/stele/internal/engine/local"
+	"github.com/stelelog/stele/internal/engine/request"
+	"github.com/stelelog/stele/internal/engine/upkeep/retention"
+	"github.com/stelelog/stele/internal/engine/wire"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/batch"
-	"github.com/stelelog/stele/topic/internal/local"
-	"github.com/stelelog/stele/topic/internal/request"
-	"github.com/stelelog/stele/topic/internal/upkeep/retention"
-	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // SetRetention changes a topic's retention and returns the topic. On success the change is

@@ -8,11 +8,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/engine/batch"
+	"github.com/stelelog/stele/internal/engine/rig"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/batch"
-	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 // startSomewhere proposes a log start at one of the segments and returns the entry, or nil if

@@ -4,10 +4,10 @@ import (
 	"errors"
 	"time"
 
+	"github.com/stelelog/stele/internal/engine/producer/route"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/producer/route"
 )
 
 // target is the presumed leader of a partition.

@@ -3,7 +3,7 @@ package topic
 import (
 	"slices"
 
-	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/internal/engine/ext"
 )
 
 // usesTime reports whether something on this node measures a duration that the topics' metadata does not show.

@@ -3,11 +3,11 @@ package topic
 import (
 	"context"
 
+	"github.com/stelelog/stele/internal/engine/request"
+	"github.com/stelelog/stele/internal/engine/trace"
 	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/request"
-	"github.com/stelelog/stele/topic/internal/trace"
 )
 
 // An Operation describes the start of a unit of work that the host can trace.

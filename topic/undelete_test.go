@@ -15,15 +15,15 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/engine/partition"
+	"github.com/stelelog/stele/internal/engine/request"
+	"github.com/stelelog/stele/internal/engine/rig"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/partition"
-	"github.com/stelelog/stele/topic/internal/request"
-	"github.com/stelelog/stele/topic/internal/rig"
 )
 
 // setClock is a clock that can be set.

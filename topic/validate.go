@@ -5,10 +5,10 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/engine/admit"
+	"github.com/stelelog/stele/internal/engine/request"
 	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/raftlog"
-	"github.com/stelelog/stele/topic/internal/admit"
-	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/record"
 )
 

@@ -7,6 +7,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/engine/statehost"
 	"github.com/stelelog/stele/internal/node/credwatch"
 	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/internal/problem"
@@ -17,7 +18,6 @@ import (
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/group"
 	"github.com/stelelog/stele/topic/ingress"
-	"github.com/stelelog/stele/topic/statehost"
 	"github.com/stelelog/stele/topic/txn"
 )
 

@@ -7,7 +7,7 @@
 //   - A time of day that is only shown or logged: the Clock that the node was given. Tests replace it
 //     to make one node's clock wrong.
 //   - A time that is stored or sent, and later compared with another: neither. Use the cluster's
-//     time, from topic/internal/clustertime.
+//     time, from internal/engine/clustertime.
 package clock
 
 import "time"

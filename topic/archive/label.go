@@ -8,11 +8,11 @@ import (
 	"os"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/engine/setting"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/backup"
-	"github.com/stelelog/stele/topic/internal/setting"
 )
 
 // An unmounted directory, a mistyped prefix and a new store all look empty. A label tells the last from the others,

@@ -17,9 +17,9 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/engine/request"
 	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/raftlog"
-	"github.com/stelelog/stele/topic/internal/request"
 )
 
 // A Store holds immutable objects of up to 16 MiB. A key is a path of letters, digits and hyphens,

@@ -9,9 +9,9 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sync/semaphore"
 
+	"github.com/stelelog/stele/internal/engine/access"
+	"github.com/stelelog/stele/internal/engine/batch"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/access"
-	"github.com/stelelog/stele/topic/internal/batch"
 )
 
 // A long chain has a small frame per partition and increment. Loading each alone would cost a round of

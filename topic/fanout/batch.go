@@ -3,12 +3,12 @@ package fanout
 import (
 	"time"
 
+	entry "github.com/stelelog/stele/internal/engine/batch"
+	"github.com/stelelog/stele/internal/engine/clustertime"
+	"github.com/stelelog/stele/internal/engine/deliver/deadletter"
+	"github.com/stelelog/stele/internal/engine/machine/fanstate"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
-	entry "github.com/stelelog/stele/topic/internal/batch"
-	"github.com/stelelog/stele/topic/internal/clustertime"
-	"github.com/stelelog/stele/topic/internal/deliver/deadletter"
-	"github.com/stelelog/stele/topic/internal/machine/fanstate"
 )
 
 // batchMargin exceeds a batch's header and clause plus one record's framing, in bytes.

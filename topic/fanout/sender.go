@@ -6,11 +6,11 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/engine/ext"
+	"github.com/stelelog/stele/internal/engine/machine/fanstate"
+	"github.com/stelelog/stele/internal/engine/send"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/machine/fanstate"
-	"github.com/stelelog/stele/topic/internal/send"
 )
 
 // minRead is the least that is read from the parent at once, in bytes.

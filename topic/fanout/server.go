@@ -7,10 +7,10 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/engine/ext"
+	"github.com/stelelog/stele/internal/engine/machine/fanstate"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/metastore"
-	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/machine/fanstate"
 )
 
 // A server serves a partition's attachments for one term of its leader.

@@ -10,9 +10,9 @@ import (
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/engine/machine/fanstate"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/machine/fanstate"
 )
 
 // saveAfter is how long progress accumulates before the parent logs it.

@@ -12,13 +12,13 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/stelelog/stele/internal/engine/admit"
+	"github.com/stelelog/stele/internal/engine/ext"
+	"github.com/stelelog/stele/internal/engine/machine/fanstate"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/admit"
-	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/machine/fanstate"
 )
 
 // maxCalls bounds the concurrent requests of an operation on all partitions.

@@ -5,11 +5,11 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/engine/ext"
+	"github.com/stelelog/stele/internal/engine/lineage"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/lineage"
 )
 
 // Deleting a topic ends its attachments. A restore of only one end cannot bring them back, because

@@ -9,11 +9,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/engine/machine/groupstate"
 	"github.com/stelelog/stele/internal/labeled"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/machine/groupstate"
 )
 
 func TestAGroupWithMembersKeepsItsLagSeriesBesideAbandonedOnes(t *testing.T) {

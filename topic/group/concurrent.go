@@ -6,9 +6,9 @@ import (
 	"errors"
 	"math"
 
+	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/ext"
 )
 
 // A partition is not fetched while its window is full, so that a slow key holds up only

@@ -5,8 +5,8 @@ import (
 	"errors"
 	"time"
 
-	"github.com/stelelog/stele/topic/internal/access"
-	"github.com/stelelog/stele/topic/internal/machine/groupstate"
+	"github.com/stelelog/stele/internal/engine/access"
+	"github.com/stelelog/stele/internal/engine/machine/groupstate"
 )
 
 // externalAttempt bounds one attempt of a broker's request.

@@ -5,9 +5,9 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/internal/problem"
-	"github.com/stelelog/stele/topic/internal/ext"
 )
 
 // recheckRight is the interval at which a client tries a right that it has not been seen to have.

@@ -4,8 +4,8 @@ import (
 	"context"
 	"errors"
 
+	"github.com/stelelog/stele/internal/engine/machine/groupstate"
 	"github.com/stelelog/stele/internal/since"
-	"github.com/stelelog/stele/topic/internal/machine/groupstate"
 )
 
 // restore implements access.Groups.Restore.

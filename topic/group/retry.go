@@ -12,13 +12,13 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/drain"
+	"github.com/stelelog/stele/internal/engine/admit"
+	"github.com/stelelog/stele/internal/engine/deliver/deadletter"
+	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/admit"
-	"github.com/stelelog/stele/topic/internal/deliver/deadletter"
-	"github.com/stelelog/stele/topic/internal/ext"
 )
 
 // A record that waits for another attempt keeps its key busy, but no handler. Its partition is not

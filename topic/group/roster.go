@@ -5,9 +5,9 @@ import (
 	"maps"
 	"time"
 
+	"github.com/stelelog/stele/internal/engine/machine/groupstate"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/machine/groupstate"
 )
 
 // A roster is what a coordinator remembers of a group beyond its replicated state. It

@@ -6,6 +6,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/engine/access/tap"
+	"github.com/stelelog/stele/internal/engine/ext"
+	"github.com/stelelog/stele/internal/engine/machine/groupstate"
 	"github.com/stelelog/stele/internal/labeled"
 	"github.com/stelelog/stele/internal/once"
 	"github.com/stelelog/stele/internal/since"
@@ -13,9 +16,6 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/access/tap"
-	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/machine/groupstate"
 )
 
 // A Service is a node's part in consumer groups. Its methods are safe for

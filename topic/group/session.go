@@ -9,11 +9,11 @@ import (
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/engine/ext"
+	"github.com/stelelog/stele/internal/engine/machine/groupstate"
+	"github.com/stelelog/stele/internal/engine/request"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
-	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/machine/groupstate"
-	"github.com/stelelog/stele/topic/internal/request"
 )
 
 func (s *Service) newMemberID() groupstate.MemberID {

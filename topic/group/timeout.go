@@ -11,9 +11,9 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/drain"
+	"github.com/stelelog/stele/internal/engine/access"
 	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/access"
 )
 
 // Heartbeats show only that a consumer's process is alive. The timeouts in this file

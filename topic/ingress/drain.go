@@ -10,12 +10,12 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/engine/deliver/spool"
+	"github.com/stelelog/stele/internal/engine/machine/copystate"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/deliver/spool"
-	"github.com/stelelog/stele/topic/internal/machine/copystate"
 )
 
 // A gate keeps records out of a node that is being decommissioned.

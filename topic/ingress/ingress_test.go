@@ -11,9 +11,9 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/engine/deliver/spool"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
-	"github.com/stelelog/stele/topic/internal/deliver/spool"
 )
 
 // Property: F1

@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/engine/local"
 	"github.com/stelelog/stele/raftlog"
-	"github.com/stelelog/stele/topic/internal/local"
 )
 
 const (

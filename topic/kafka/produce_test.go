@@ -20,10 +20,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/engine/ext"
+	"github.com/stelelog/stele/internal/engine/partition"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/partition"
 )
 
 func TestIdempotenceSurvivesTheLeader(t *testing.T) {

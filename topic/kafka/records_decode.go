@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/engine/admit"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/admit"
 )
 
 // The header of a Kafka record batch, big-endian. The CRC-32C covers everything from

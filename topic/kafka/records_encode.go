@@ -12,9 +12,9 @@ import (
 	"github.com/klauspost/compress/s2"
 
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/engine/batch"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/batch"
 )
 
 // toKafka appends the records of native batches from an offset on to out, in at most

@@ -9,10 +9,10 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/engine/access/tap"
+	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/access/tap"
-	"github.com/stelelog/stele/topic/internal/ext"
 )
 
 // Record timestamps are in any order, and logs have no index of them. A search reads the

@@ -11,8 +11,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/ext"
 )
 
 // pairs splits "name=value name=value".

@@ -8,7 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/internal/engine/batch"
 	"github.com/stelelog/stele/topic/record"
 )
 

@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/engine/machine/queuestate"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
-	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
 // A worker needs a quorum write for each lease, which takes longer than a short job does. A worker whose jobs are

@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/topic/internal/machine/queuestate"
+	"github.com/stelelog/stele/internal/engine/machine/queuestate"
 )
 
 func TestEachJobAheadFindsAWorkerAndNoPairHasARetry(t *testing.T) {

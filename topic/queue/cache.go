@@ -5,10 +5,10 @@ import (
 	"sync"
 	"time"
 
+	"github.com/stelelog/stele/internal/engine/deliver/flat"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/deliver/flat"
 )
 
 const (

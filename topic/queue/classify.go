@@ -4,12 +4,12 @@ import (
 	"context"
 	"errors"
 
+	"github.com/stelelog/stele/internal/engine/ext"
+	"github.com/stelelog/stele/internal/engine/machine/queuestate"
+	"github.com/stelelog/stele/internal/engine/wire"
 	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/auth"
-	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/machine/queuestate"
-	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // Classify is not meant for hosts: it is exported only for the packages of this module.

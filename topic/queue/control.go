@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/stelelog/stele/internal/engine/machine/queuestate"
+	"github.com/stelelog/stele/internal/engine/store/postponed"
+	"github.com/stelelog/stele/internal/engine/store/stores"
 	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/machine/queuestate"
-	"github.com/stelelog/stele/topic/internal/store/postponed"
-	"github.com/stelelog/stele/topic/internal/store/stores"
 )
 
 // Pause stops the queue from handing out jobs, on all nodes, until Resume. Once it returns nil,

@@ -6,14 +6,14 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/stelelog/stele/internal/engine/batch"
+	"github.com/stelelog/stele/internal/engine/deliver/deadletter"
+	"github.com/stelelog/stele/internal/engine/machine/copystate"
+	"github.com/stelelog/stele/internal/engine/machine/queuestate"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/batch"
-	"github.com/stelelog/stele/topic/internal/deliver/deadletter"
-	"github.com/stelelog/stele/topic/internal/machine/copystate"
-	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
 // A DeadLetter is a record that a queue has copied to its dead-letter topic. The caller owns it.

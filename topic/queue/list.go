@@ -9,15 +9,15 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/engine/access"
+	"github.com/stelelog/stele/internal/engine/deliver/flat"
+	"github.com/stelelog/stele/internal/engine/machine/queuestate"
+	"github.com/stelelog/stele/internal/engine/store/postponed"
+	"github.com/stelelog/stele/internal/engine/store/stores"
 	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/access"
-	"github.com/stelelog/stele/topic/internal/deliver/flat"
-	"github.com/stelelog/stele/topic/internal/machine/queuestate"
-	"github.com/stelelog/stele/topic/internal/store/postponed"
-	"github.com/stelelog/stele/topic/internal/store/stores"
 )
 
 // A JobState says what an unsettled record waits for.

@@ -7,8 +7,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/engine/machine/queuestate"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
 func FuzzJobPage(f *testing.F) {

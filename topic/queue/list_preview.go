@@ -5,7 +5,7 @@ import (
 	"sync"
 
 	"github.com/stelelog/stele/internal/clock"
-	"github.com/stelelog/stele/topic/internal/machine/queuestate"
+	"github.com/stelelog/stele/internal/engine/machine/queuestate"
 )
 
 const (

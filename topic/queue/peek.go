@@ -3,9 +3,9 @@ package queue
 import (
 	"context"
 
+	"github.com/stelelog/stele/internal/engine/machine/queuestate"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
 // peekConfig implements access.Queues.PeekConfig.

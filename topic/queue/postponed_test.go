@@ -13,11 +13,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/engine/store/postponed"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/backup"
-	"github.com/stelelog/stele/topic/internal/store/postponed"
 	"github.com/stelelog/stele/topic/topictest"
 )
 

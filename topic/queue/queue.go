@@ -6,12 +6,12 @@ import (
 	"sync"
 	"time"
 
+	"github.com/stelelog/stele/internal/engine/ext"
+	"github.com/stelelog/stele/internal/engine/lineage"
+	"github.com/stelelog/stele/internal/engine/machine/queuestate"
 	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/lineage"
-	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
 // A Queue is a handle on a work queue. It is safe for concurrent use and needs no

@@ -10,8 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
-	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/topictest"
 )
 

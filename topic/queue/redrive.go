@@ -7,16 +7,16 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/engine/deliver/deadletter"
+	"github.com/stelelog/stele/internal/engine/ext"
+	"github.com/stelelog/stele/internal/engine/machine/copystate"
+	calls "github.com/stelelog/stele/internal/engine/request"
 	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/deliver/deadletter"
-	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/machine/copystate"
-	calls "github.com/stelelog/stele/topic/internal/request"
 )
 
 // letterOverhead is what a letter costs besides its contents, in bytes.

@@ -8,8 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/raftlog"
-	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/topictest"
 )
 

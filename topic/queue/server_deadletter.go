@@ -10,14 +10,14 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/engine/admit"
+	"github.com/stelelog/stele/internal/engine/ext"
+	"github.com/stelelog/stele/internal/engine/machine/copystate"
+	"github.com/stelelog/stele/internal/engine/machine/queuestate"
+	"github.com/stelelog/stele/internal/engine/send"
 	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/metastore"
-	"github.com/stelelog/stele/topic/internal/admit"
-	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/machine/copystate"
-	"github.com/stelelog/stele/topic/internal/machine/queuestate"
-	"github.com/stelelog/stele/topic/internal/send"
 )
 
 // relayRecords is the limit of dead letters in a batch.

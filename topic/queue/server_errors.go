@@ -3,9 +3,9 @@ package queue
 import (
 	"sync"
 
+	"github.com/stelelog/stele/internal/engine/ext"
+	"github.com/stelelog/stele/internal/engine/machine/queuestate"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
 // keptErrors is how many of the latest failures a node remembers at least. It holds up to twice as

@@ -6,12 +6,12 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/stelelog/stele/internal/engine/machine/queuestate"
+	"github.com/stelelog/stele/internal/engine/wire"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/settingrecord"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
-	"github.com/stelelog/stele/topic/internal/machine/queuestate"
-	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // A queue lists and redrives only the letters in its current dead-letter topic. So that a change of that

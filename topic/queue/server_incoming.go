@@ -4,8 +4,8 @@ import (
 	"context"
 	"sync"
 
+	"github.com/stelelog/stele/internal/engine/machine/queuestate"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
 // incoming estimates where a partition will end once the deliveries in flight, as of transactions, are

@@ -14,6 +14,9 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/engine/ext"
+	"github.com/stelelog/stele/internal/engine/machine/copystate"
+	"github.com/stelelog/stele/internal/engine/machine/queuestate"
 	"github.com/stelelog/stele/internal/labeled"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/since"
@@ -22,9 +25,6 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/machine/copystate"
-	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
 const (

@@ -12,14 +12,14 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/engine/machine/queuestate"
+	"github.com/stelelog/stele/internal/engine/statehost"
+	"github.com/stelelog/stele/internal/engine/store/postponed"
+	"github.com/stelelog/stele/internal/engine/store/stores"
 	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/machine/queuestate"
-	"github.com/stelelog/stele/topic/internal/store/postponed"
-	"github.com/stelelog/stele/topic/internal/store/stores"
-	"github.com/stelelog/stele/topic/statehost"
 )
 
 const (

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/stelelog/stele/internal/engine/machine/queuestate"
 	"github.com/stelelog/stele/internal/status"
-	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
 // outcomes counts the failures that workers have reported in a server's term. The state keeps neither their

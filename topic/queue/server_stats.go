@@ -5,12 +5,12 @@ import (
 	"sync"
 	"time"
 
+	"github.com/stelelog/stele/internal/engine/machine/queuestate"
 	"github.com/stelelog/stele/internal/labeled"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
 // sampleEvery is the shortest interval between a server's samples of its queues.

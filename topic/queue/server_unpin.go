@@ -6,11 +6,11 @@ import (
 	"sort"
 	"time"
 
+	"github.com/stelelog/stele/internal/engine/clustertime"
+	"github.com/stelelog/stele/internal/engine/ext"
+	"github.com/stelelog/stele/internal/engine/machine/queuestate"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/clustertime"
-	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
 // An unfinished job pins the log: nothing from its record on can be deleted. Parking the job ends that, but

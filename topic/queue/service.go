@@ -12,6 +12,11 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/stelelog/stele/internal/engine/admit"
+	"github.com/stelelog/stele/internal/engine/ext"
+	"github.com/stelelog/stele/internal/engine/machine/copystate"
+	"github.com/stelelog/stele/internal/engine/machine/queuestate"
+	"github.com/stelelog/stele/internal/engine/store/stores"
 	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/internal/once"
@@ -19,11 +24,6 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/admit"
-	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/machine/copystate"
-	"github.com/stelelog/stele/topic/internal/machine/queuestate"
-	"github.com/stelelog/stele/topic/internal/store/stores"
 )
 
 const (

@@ -10,9 +10,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/engine/machine/queuestate"
 	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/raftlog"
-	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
 // Ack marks messages as done. When it returns nil, a quorum has synced that they

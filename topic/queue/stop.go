@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
-	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/machine/queuestate"
+	"github.com/stelelog/stele/internal/engine/ext"
+	"github.com/stelelog/stele/internal/engine/machine/queuestate"
 )
 
 // This file keeps the stop of a node from using up attempts. See ext.Stop.

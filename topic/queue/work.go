@@ -8,8 +8,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/stelelog/stele/internal/drain"
+	"github.com/stelelog/stele/internal/engine/machine/queuestate"
 	"github.com/stelelog/stele/internal/invalid"
-	"github.com/stelelog/stele/topic/internal/machine/queuestate"
 )
 
 // WorkConfig configures [Queue.Work]. The zero value is valid.

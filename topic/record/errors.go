@@ -4,9 +4,9 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/stelelog/stele/internal/engine/wire"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // Every error of this package has an outcome, which tells whether the call took effect and may be

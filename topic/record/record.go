@@ -9,8 +9,8 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/stelelog/stele/internal/engine/wire"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // A Record is a Key, a Value, Headers and a Timestamp. Readers get them back unchanged. A nil

@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/stelelog/stele/internal/engine/request"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/request"
 )
 
 // resumeWait is how long WaitCaughtUp waits for a new loop after one has ended. A program may

@@ -3,10 +3,10 @@ package scan
 import (
 	"fmt"
 
+	"github.com/stelelog/stele/internal/engine/deliver/fetch"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/deliver/fetch"
 )
 
 // A Cursor is a Reader's position in all its partitions, as opaque, URL-safe text.

@@ -10,13 +10,13 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/engine/access/tap"
+	"github.com/stelelog/stele/internal/engine/deliver/fetch"
+	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/access/tap"
-	"github.com/stelelog/stele/topic/internal/deliver/fetch"
-	"github.com/stelelog/stele/topic/internal/ext"
 )
 
 // An endFinder finds the ends of a reader's partitions, linearizably. It makes one round of

@@ -3,8 +3,8 @@ package scan
 import (
 	"context"
 
+	"github.com/stelelog/stele/internal/engine/request"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/request"
 )
 
 // Lag returns how many records the body of the loop over Records has yet to finish, among those that

@@ -3,9 +3,9 @@ package scan
 import (
 	"context"
 
+	"github.com/stelelog/stele/internal/engine/deliver/fetch"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/deliver/fetch"
 )
 
 // A Range holds the offsets of a partition.

@@ -5,10 +5,10 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/engine/deliver/fetch"
+	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/deliver/fetch"
-	"github.com/stelelog/stele/topic/internal/ext"
 )
 
 // A loopProgress shows other goroutines whether the loop over Records runs, and which records its

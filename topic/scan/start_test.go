@@ -8,10 +8,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/engine/deliver/fetch"
+	"github.com/stelelog/stele/internal/engine/ext"
+	"github.com/stelelog/stele/internal/engine/wire"
 	"github.com/stelelog/stele/internal/testkit/virtual"
-	"github.com/stelelog/stele/topic/internal/deliver/fetch"
-	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/wire"
 	"github.com/stelelog/stele/transport"
 )
 

@@ -16,10 +16,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/backup"
-	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/state"
 	"github.com/stelelog/stele/transport"
 )

@@ -7,14 +7,14 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/engine/deliver/fetch"
+	"github.com/stelelog/stele/internal/engine/deliver/outbox"
+	"github.com/stelelog/stele/internal/engine/ext"
+	"github.com/stelelog/stele/internal/engine/machine/copystate"
+	"github.com/stelelog/stele/internal/engine/machine/txnstate"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/internal/deliver/fetch"
-	"github.com/stelelog/stele/topic/internal/deliver/outbox"
-	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/machine/copystate"
-	"github.com/stelelog/stele/topic/internal/machine/txnstate"
 )
 
 const (

@@ -1,9 +1,9 @@
 package txn
 
 import (
-	"github.com/stelelog/stele/topic/internal/access"
-	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/machine/txnstate"
+	"github.com/stelelog/stele/internal/engine/access"
+	"github.com/stelelog/stele/internal/engine/ext"
+	"github.com/stelelog/stele/internal/engine/machine/txnstate"
 )
 
 // MaxMembers bounds the transactions of one commit.

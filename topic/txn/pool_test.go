@@ -15,12 +15,12 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/engine/access"
+	"github.com/stelelog/stele/internal/engine/ext"
+	"github.com/stelelog/stele/internal/engine/machine/txnstate"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
-	"github.com/stelelog/stele/topic/internal/access"
-	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/machine/txnstate"
 	"github.com/stelelog/stele/topic/txn"
 )
 

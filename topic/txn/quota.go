@@ -6,11 +6,11 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/stelelog/stele/internal/engine/ext"
+	"github.com/stelelog/stele/internal/engine/machine/copystate"
+	"github.com/stelelog/stele/internal/engine/machine/txnstate"
+	"github.com/stelelog/stele/internal/engine/send"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/machine/copystate"
-	"github.com/stelelog/stele/topic/internal/machine/txnstate"
-	"github.com/stelelog/stele/topic/internal/send"
 )
 
 // topicQuota leaves space for a transaction of MaxSize beside an unavailable topic.

@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/stelelog/stele/internal/engine/admit"
+	"github.com/stelelog/stele/internal/engine/batch"
+	"github.com/stelelog/stele/internal/engine/request"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic/group"
-	"github.com/stelelog/stele/topic/internal/admit"
-	"github.com/stelelog/stele/topic/internal/batch"
-	"github.com/stelelog/stele/topic/internal/request"
 )
 
 // Run adds no more input to a transaction of this size or age.

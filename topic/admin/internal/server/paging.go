@@ -7,8 +7,8 @@ import (
 	"strings"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/engine/access"
 	"github.com/stelelog/stele/topic/admin/internal/api"
-	"github.com/stelelog/stele/topic/internal/access"
 )
 
 // paging selects a page of a listing.

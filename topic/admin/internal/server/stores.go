@@ -10,10 +10,10 @@ import (
 	"strings"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/engine/access"
 	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/auth"
-	"github.com/stelelog/stele/topic/internal/access"
 	"github.com/stelelog/stele/topic/kv"
 	"github.com/stelelog/stele/topic/lease"
 	"github.com/stelelog/stele/topic/schedule"

@@ -1,0 +1,89 @@
+package mirrorstate
+
+import (
+	"errors"
+
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/engine/ext"
+	"github.com/stelelog/stele/internal/permit"
+	"github.com/stelelog/stele/topic/auth"
+)
+
+// SourceHeader is the key of the header that has the name of a record's source.
+const SourceHeader = "stele-mirror-source"
+
+// A SourceCheck returns an error unless each record of some encoded batches has exactly one SourceHeader, with a name.
+type SourceCheck func(name string, batches [][]byte) error
+
+var errOtherStream = errors.New("the request is about another stream than the one that has signed it")
+
+// Classify reports to n what a client needs to send a request.
+func Classify(n *permit.Needs, p ext.Partition, request []byte, check SourceCheck) {
+	sender, request, err := unsign(request)
+	if n.Fail(err) {
+		return
+	}
+
+	d := newDecoder(request)
+	switch op := d.Byte(); {
+	case n.Fail(d.Err()):
+	case op == opList:
+		n.Topic(auth.Describe, p.Incarnation)
+	case op == opOrigin, op == opFingerprint:
+		n.Topic(permit.View, p.Incarnation)
+	case op == opForget, op == opSetOrigin:
+		n.Topic(auth.Alter, p.Incarnation)
+	default:
+		n.Push(p.Incarnation, sender.Name, func() error { return confine(sender, op, d, check) })
+	}
+}
+
+// confine returns an error unless a request concerns only the stream that has signed it. d is after the request's kind.
+func confine(sender Stream, op byte, d *codec.Decoder, check SourceCheck) error {
+	var concerned []ID
+	var batches [][]byte
+	switch op {
+	case opFind:
+		var id ID
+		d.Fill(id[:])
+		concerned = append(concerned, id)
+
+	case opOpen:
+		d.UvarintMax(maxPartitions)
+		for _, s := range readStreams(d) {
+			concerned = append(concerned, s.ID())
+		}
+
+	case opReport:
+		for _, r := range readReports(d) {
+			concerned = append(concerned, r.id)
+		}
+
+	case opAppend:
+		for d.Len() > 0 && !d.Failed() {
+			span, err := decodeSpan(d.Take(SpanSize))
+			if err != nil {
+				return err
+			}
+			concerned = append(concerned, span.Stream)
+			batches = append(batches, d.Bytes(d.Len()))
+		}
+
+	case opRelatives: // they have the sender's name
+	case opProbe:
+
+	default:
+		d.Failf("request %d", op)
+	}
+	if err := d.End(); err != nil {
+		return err
+	}
+
+	own := sender.ID()
+	for _, id := range concerned {
+		if id != own {
+			return errOtherStream
+		}
+	}
+	return check(sender.Name, batches)
+}

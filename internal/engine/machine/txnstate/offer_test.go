@@ -1,0 +1,37 @@
+package txnstate
+
+import (
+	"fmt"
+	"os"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele/internal/engine/ext"
+	"github.com/stelelog/stele/internal/engine/machine/copystate"
+)
+
+// version7Requests returns an offer, and a wait for one target.
+func version7Requests() [][]byte {
+	to := ext.Partition{Index: 3}
+	return [][]byte{
+		Request{Op: OpOffer, Session: 1, Sequence: 2, Nonce: 300, Items: []copystate.Item{{To: to, Batch: []byte("batch")}}}.Encode(),
+		Request{Op: OpWait, Mark: copystate.Mark{Sequence: 2}, Items: []copystate.Item{{To: to}}}.Encode(),
+	}
+}
+
+func TestFormatOfVersion7(t *testing.T) {
+	const path = "testdata/requests-v7.golden"
+	requests := version7Requests()
+	got := fmt.Appendf(nil, "%x\n%x\n", requests[0], requests[1])
+	if *rewrite {
+		require.NoError(t, os.WriteFile(path, got, 0o644))
+	}
+	want, err := os.ReadFile(path)
+	require.NoError(t, err)
+	require.Equal(t, string(want), string(got))
+
+	require.True(t, IsCommit(AsCommit(requests[0])))
+	_, err = newReplica().Apply(ext.Entry{}, requests[0])
+	require.ErrorIs(t, err, errMalformed, "an offer is no command")
+}

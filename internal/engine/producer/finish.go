@@ -1,0 +1,83 @@
+package producer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+
+	"github.com/stelelog/stele/internal/engine/wire"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/record"
+)
+
+// A finish is the last delivery of a node that shuts down. It covers only the host's producers. Those of
+// the library report to their own callers, and a lease's renewal must not delay the shutdown.
+type finish struct {
+	begun atomic.Bool
+
+	mu          sync.Mutex
+	undelivered int   // records that have failed since it began
+	cause       error // of the first
+}
+
+// GiveToHost makes Pool.Finish cover p.
+func (p *Producer) GiveToHost() { p.ofHost.Store(true) }
+
+func (p *Producer) finishing() bool { return p.pool.finish.begun.Load() && p.ofHost.Load() }
+
+// Finish makes the host's producers refuse new records, and waits until the others have their results or
+// ctx ends. It does not wait for callbacks, so a callback may call it.
+func (pool *Pool) Finish(ctx context.Context) {
+	pool.finish.begun.Store(true)
+	for _, p := range pool.all() {
+		if p.finishing() {
+			_ = p.buffer.empty(ctx, p.lifetime) // Undelivered reports what is left
+		}
+	}
+}
+
+// Undelivered returns an error that counts the records which have failed since Finish was first called. The count
+// is complete after Abort. If there are none, it returns what Close would for one of the host's open producers, or nil.
+func (pool *Pool) Undelivered() error {
+	if err := pool.finish.failures(); err != nil {
+		return err
+	}
+
+	// The host may leave it to the shutdown to close its producers.
+	for _, p := range pool.all() {
+		if err := p.unreported.peek(); err != nil && p.ofHost.Load() {
+			return err
+		}
+	}
+	return nil
+}
+
+// failures returns an error that counts the failed records, or nil.
+func (f *finish) failures() error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+
+	if f.undelivered == 0 {
+		return nil
+	}
+	return raftlog.Unknown(fmt.Errorf("topic: %d record(s) of the node's producers may not have been delivered: %w",
+		f.undelivered, wire.WithoutOutcome(f.cause)))
+}
+
+// countFailure accounts for a call that has failed.
+func (f *finish) countFailure(e completion) {
+	c := e.call
+	callerWaits := !c.async && c.acked == 0
+	if callerWaits && !errors.Is(e.err, record.ErrClosed) {
+		return // an ordinary result, such as a conflict
+	}
+
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.undelivered += max(len(c.records), c.batched, c.acked)
+	if f.cause == nil {
+		f.cause = e.err
+	}
+}

@@ -1,0 +1,23 @@
+package stores
+
+import (
+	"github.com/stelelog/stele/internal/engine/ext"
+	"github.com/stelelog/stele/internal/permit"
+	"github.com/stelelog/stele/topic/auth"
+)
+
+// Classify reports to n what a client needs to send a request to a store.
+func Classify(n *permit.Needs, p ext.Partition, body []byte) {
+	q, err := decodeRequest(body)
+	if n.Fail(err) {
+		return
+	}
+	switch q.op {
+	case opResult:
+		n.Log(auth.Write, p.Incarnation)
+	case opQuery, opLinearizableQuery:
+		n.Log(permit.View, p.Incarnation)
+	case opEpoch: // it counts restores and recoveries, which the metadata show too
+		n.Anyone()
+	}
+}
