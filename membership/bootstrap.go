@@ -94,7 +94,7 @@ func (g *Genesis) attempt(ctx context.Context, expect int, discover func(context
 	if err != nil {
 		return err
 	}
-	if err := checkCandidates(nodes, second, ListHash(g.cfg.Cluster, nil), expect); err != nil {
+	if err := checkCandidates(nodes, second, listHash(g.cfg.Cluster, nil), expect); err != nil {
 		return err
 	}
 
@@ -104,7 +104,7 @@ func (g *Genesis) attempt(ctx context.Context, expect int, discover func(context
 		return err
 	}
 
-	g.offer(ctx, Ask{Name: g.cfg.Name, Nonce: nonce}, founding)
+	g.offer(ctx, genesisAsk{Name: g.cfg.Name, Nonce: nonce}, founding)
 	return nil
 }
 
@@ -148,11 +148,11 @@ func (g *Genesis) describe(ctx context.Context, addr string) (candidate, error) 
 	}
 
 	// An older release can still say whether it is a member.
-	answer, err := g.call(ctx, addr, Ask{Kind: AskGenesis})
+	answer, err := g.call(ctx, addr, genesisAsk{Kind: askGenesis})
 	switch {
 	case err != nil:
 		return candidate{}, err
-	case answer.Kind == AnswerGenesis || answer.Kind == AnswerMember:
+	case answer.Kind == answerGenesis || answer.Kind == answerMember:
 		return candidate{member: true}, nil
 	}
 	return candidate{}, errors.New("it runs an older release")
@@ -173,7 +173,7 @@ func (g *Genesis) commit(ctx context.Context, nodes []candidate, founding *Found
 	}
 
 	joined := false
-	err := g.update(func(m *Member) (changed bool) {
+	err := g.update(func(m *initialMember) (changed bool) {
 		if joined = m.State.Belongs() || m.State.Renounced; !joined {
 			m.State.Adopted = founding
 		}
@@ -201,7 +201,7 @@ func (g *Genesis) handleReservation(req []byte) ([]byte, error) {
 
 	var self candidate
 	granted := false
-	err = g.update(func(m *Member) (changed bool) {
+	err = g.update(func(m *initialMember) (changed bool) {
 		granted = !q.founder.IsZero() && q.token == g.mu.token && !m.State.Belongs()
 		if granted {
 			changed = m.State.Bound != q.founder

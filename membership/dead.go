@@ -8,8 +8,8 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// Judgement is the result of MarkDead.
-type Judgement struct {
+// judgement is the result of markDead.
+type judgement struct {
 	Marks []metastore.DeadMark
 	// Spared lists the unresponsive voters that were not marked because no live majority would
 	// remain. Alive of the Voters voters are responsive.
@@ -18,7 +18,7 @@ type Judgement struct {
 	Voters int
 }
 
-// MarkDead decides which members to mark dead. A leader marks none until it has led for
+// markDead decides which members to mark dead. A leader marks none until it has led for
 // DeadAfter, which gives every live member time to send a heartbeat.
 //
 // No voter is marked if that would leave fewer live voters than a majority (of either half of a
@@ -28,8 +28,8 @@ type Judgement struct {
 // Heartbeats are not synchronized, so members time out one by one on a leader that stops
 // receiving. To avoid marking the first of them, a voter is marked only if a majority has had
 // contact at least DeadAfter/2 later than it. This adds no delay on a healthy leader.
-func MarkDead(f *Facts) Judgement {
-	var j Judgement
+func markDead(f *Facts) judgement {
+	var j judgement
 	if !f.Leads || f.LedFor < f.Rules.DeadAfter {
 		return j
 	}
@@ -60,10 +60,10 @@ func MarkDead(f *Facts) Judgement {
 }
 
 // String explains why voters were spared.
-func (j Judgement) String() string { return j.explain(new(Facts)) }
+func (j judgement) String() string { return j.explain(new(Facts)) }
 
 // explain is like String, with the names of the members that f has.
-func (j Judgement) explain(f *Facts) string {
+func (j judgement) explain(f *Facts) string {
 	var spared []string
 	for _, node := range j.Spared {
 		spared = append(spared, f.nameOf(node))

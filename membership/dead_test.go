@@ -50,7 +50,7 @@ func TestMarkDead(t *testing.T) {
 		}), nil, nodes(4, 5)},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			j := MarkDead(c.facts)
+			j := markDead(c.facts)
 			var marks []raftlog.NodeID
 			for _, m := range j.Marks {
 				marks = append(marks, m.Node)
@@ -105,11 +105,11 @@ func TestNextVersion(t *testing.T) {
 		{"on a follower", old(func(f *Facts) { f.Leads = false }), 1},
 		{"it never falls", factsOf(3, 3).with(announced).with(func(f *Facts) { f.Version, f.Members[1].Announced = 2, 9 }), 2},
 	} {
-		require.Equal(t, c.want, NextVersion(c.f), c.name)
+		require.Equal(t, c.want, nextVersion(c.f), c.name)
 		if c.want < metastore.NewestVersion && c.f.Leads && c.name != "but two of three" {
-			require.Len(t, Behind(c.f), 1, c.name)
+			require.Len(t, membersBehind(c.f), 1, c.name)
 		} else {
-			require.Empty(t, Behind(c.f), c.name)
+			require.Empty(t, membersBehind(c.f), c.name)
 		}
 	}
 }

@@ -123,7 +123,7 @@ func TestReplacedMemberIsDecommissioned(t *testing.T) {
 func TestPlanDecommission(t *testing.T) {
 	steps := func(f *Facts, node raftlog.NodeID, force bool) Plan {
 		before := f.Members[node-1]
-		p, err := PlanDecommission(f, node, force)
+		p, err := planDecommission(f, node, force)
 		require.NoError(t, err)
 		require.Equal(t, before, f.Members[node-1], "a plan changes nothing")
 		return p
@@ -175,7 +175,7 @@ func TestPlanDecommission(t *testing.T) {
 	few := factsOf(4, 4).with(func(f *Facts) { dead(&f.Members[1]); dead(&f.Members[2]) })
 	require.Equal(t, []BlockCode{BlockQuorum}, codes(steps(few, 4, true)))
 
-	_, err := PlanDecommission(factsOf(3, 3), 9, false)
+	_, err := planDecommission(factsOf(3, 3), 9, false)
 	require.ErrorIs(t, err, ErrNoMember)
 	names := map[string]bool{}
 	for b := BlockVoters; b <= BlockMajority; b++ {
@@ -210,10 +210,10 @@ func TestForget(t *testing.T) {
 	f := factsOf(4, 4)
 	f.Conf.Learners = []raftlog.ReplicaID{170}
 	f.Conf.Voters = append(f.Conf.Voters, 171)
-	c, err := Forget(f, 170, 0)
+	c, err := forgetReplica(f, 170, 0)
 	require.NoError(t, err)
 	require.Equal(t, raftlog.Change{Remove: []raftlog.ReplicaID{170}}, c)
-	c, err = Forget(f, 171, 0)
+	c, err = forgetReplica(f, 171, 0)
 	require.NoError(t, err)
 	require.Equal(t, raftlog.Change{Remove: []raftlog.ReplicaID{171}}, c)
 
@@ -222,16 +222,16 @@ func TestForget(t *testing.T) {
 		replica  raftlog.ReplicaID
 		assigned uint64
 	}{{104, 0}, {170, 1}, {199, 0}} {
-		_, err = Forget(f, r.replica, r.assigned)
+		_, err = forgetReplica(f, r.replica, r.assigned)
 		require.ErrorAs(t, err, &refused)
 		require.ErrorIs(t, err, raftlog.ErrRefused)
 	}
 	dead(&f.Members[1])
 	dead(&f.Members[2])
-	_, err = Forget(f, 171, 0)
+	_, err = forgetReplica(f, 171, 0)
 	require.ErrorIs(t, err, raftlog.ErrRetry, "two of four would be alive")
 	f.Conf.VotersOutgoing = f.Conf.Voters
-	_, err = Forget(f, 170, 0)
+	_, err = forgetReplica(f, 170, 0)
 	require.ErrorIs(t, err, raftlog.ErrRetry)
 }
 
@@ -244,7 +244,7 @@ func TestOutline(t *testing.T) {
 	}
 	load := func(raftlog.NodeID) uint64 { return 2 }
 	plan := func(force bool) Plan {
-		p, err := PlanDecommission(Outline(Rules{MinVoters: 4}, 3, members, f.Conf, 1, load), 4, force)
+		p, err := planDecommission(Outline(Rules{MinVoters: 4}, 3, members, f.Conf, 1, load), 4, force)
 		require.NoError(t, err)
 		return p
 	}

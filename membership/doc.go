@@ -44,7 +44,7 @@
 // effect).
 //
 // The file example_test.go assembles whole nodes, and example_decisions_test.go calls the pure
-// functions. Most of the other names are the messages and rules that the Steward uses.
+// functions. Most of the other names serve Stele's own packages.
 //
 // # What the caller must guarantee
 //
@@ -135,7 +135,7 @@
 // tries the next peer without waiting for a peer that is silent. A removed node no longer learns of
 // new leaders, so it redirects to the members that it last knew.
 //
-// The leader uses [Admit] to decide on a request:
+// The leader decides on a request as follows:
 //
 //	joining node                          reply               code
 //	removed or rejected incarnation       removed             409
@@ -234,7 +234,7 @@
 //
 // The metadata commands that this package uses require cluster version 2, so no node can join a
 // cluster at version 1. The leader raises the version once every member has announced support for
-// the new version in the current term; see [NextVersion]. A member that loses its disk does not
+// the new version in the current term; see version.go. A member that loses its disk does not
 // block the upgrade, because its new incarnation counts instead after the usual replacement
 // timeout. A lost member without a new incarnation blocks the upgrade for ten minutes.
 //
@@ -244,9 +244,8 @@
 //
 // # Concurrency
 //
-// Admit, Promote, Standby, MarkDead, NextStep, NextVersion, Seats, Strays, Forget,
-// PlanDecommission and Ready are pure functions. Walk and Member use no goroutines, clocks,
-// locks or I/O. Rules holds the thresholds. Each driver runs on the caller's goroutine until
+// Decisions, such as Promote, Standby, NextStep and Ready, are pure functions. They use no
+// goroutines, clocks, locks or I/O. Rules holds the thresholds. Each driver runs on the caller's goroutine until
 // its context is done:
 //
 //	Enter        at startup                 bootstraps or joins a cluster

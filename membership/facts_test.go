@@ -52,7 +52,7 @@ func dead(k *Known) {
 }
 
 func TestRules(t *testing.T) {
-	require.NoError(t, Rules{}.WithDefaults().Validate())
+	require.NoError(t, Rules{}.WithDefaults().validate())
 	require.Equal(t, Rules{
 		DeadAfter: 30 * time.Second, ReplaceAfter: 30 * time.Second, PromoteAfter: 12 * time.Second, CallTimeout: 10 * time.Second,
 		FailureMemory: 12 * time.Second, CaughtUpWithin: 5 * time.Second, MaxVoters: 5, MinVoters: 3, VotePasses: time.Minute,
@@ -64,7 +64,7 @@ func TestRules(t *testing.T) {
 		"Rules.CallTimeout":  {CallTimeout: time.Hour},
 	} {
 		var e *ConfigError
-		require.ErrorAs(t, r.WithDefaults().Validate(), &e)
+		require.ErrorAs(t, r.WithDefaults().validate(), &e)
 		require.Equal(t, field, e.Field)
 		require.ErrorIs(t, e, raftlog.ErrRefused)
 		require.NotEmpty(t, e.Error())
@@ -81,17 +81,17 @@ func TestSeats(t *testing.T) {
 	}
 
 	f := factsOf(5, 3)
-	require.Nil(t, Seats(f), "all have one")
+	require.Nil(t, seatLearners(f), "all have one")
 	f.Conf.Learners = nil
 	f.Members[3].Seat, f.Members[4].Seat = SeatNone, SeatNone
 	f.Members[4].Liveness.Departure = metastore.Leaves
-	require.Equal(t, &raftlog.Change{Learners: []raftlog.ReplicaID{104}}, Seats(f), "a leaving member is never added again")
+	require.Equal(t, &raftlog.Change{Learners: []raftlog.ReplicaID{104}}, seatLearners(f), "a leaving member is never added again")
 	f.Conf.VotersOutgoing = f.Conf.Voters
-	require.Nil(t, Seats(f), "not while joint")
+	require.Nil(t, seatLearners(f), "not while joint")
 
 	f = factsOf(3, 3)
 	f.Conf.Learners = []raftlog.ReplicaID{177}
-	require.Equal(t, &raftlog.Change{Remove: []raftlog.ReplicaID{177}}, Strays(f))
+	require.Equal(t, &raftlog.Change{Remove: []raftlog.ReplicaID{177}}, removeStrays(f))
 	f.Conf.Learners, f.Conf.Voters = nil, append(f.Conf.Voters, 177)
-	require.Nil(t, Strays(f), "a voter is never taken out like this")
+	require.Nil(t, removeStrays(f), "a voter is never taken out like this")
 }

@@ -28,7 +28,7 @@ type candidate struct {
 	name      string
 	addr      string // advertised
 	nonce     raftlog.Nonce
-	hash      [32]byte      // ListHash of its settings
+	hash      [32]byte      // listHash of its settings
 	bound     raftlog.Nonce // State.Bound
 	token     [16]byte      // random; changes with each reservation and each restart
 }

@@ -38,7 +38,7 @@ func TestLeaderState(t *testing.T) {
 	require.Zero(t, f.Members[0].Silent, "itself")
 	require.Equal(t, metastore.CommandType(19), f.Members[0].Announced)
 	require.Zero(t, f.Members[1].Announced)
-	require.Empty(t, MarkDead(f).Marks)
+	require.Empty(t, markDead(f).Marks)
 
 	tn.noteHeartbeat(2, 18, time.Hour+20*time.Second)
 	f = at(40 * time.Second)
@@ -99,8 +99,8 @@ func TestProcessPauseRestartsTimers(t *testing.T) {
 	f := tn.facts(s, now)
 	require.Zero(t, f.LedFor)
 	require.Zero(t, f.Members[1].Silent)
-	require.Empty(t, MarkDead(f).Marks)
-	require.Empty(t, MarkDead(f).Spared)
+	require.Empty(t, markDead(f).Marks)
+	require.Empty(t, markDead(f).Spared)
 }
 
 // Property: J17
@@ -111,13 +111,13 @@ func TestNameClaimIsRejectedOnce(t *testing.T) {
 	tn := newLeaderState(7)
 	tn.begin(0)
 	tn.noteHeartbeat(3, 19, time.Second)
-	require.Equal(t, Asked{Seen: 1000}, tn.claim(wish, c, 2*time.Second), "earlier contact does not count")
+	require.Equal(t, firstRequest{Seen: 1000}, tn.claim(wish, c, 2*time.Second), "earlier contact does not count")
 	require.Empty(t, tn.lostClaims(f))
 	tn.noteHeartbeat(3, 19, 3*time.Second)
-	require.Equal(t, Asked{Seen: 1000, Heard: true}, tn.claim(wish, c, 4*time.Second))
+	require.Equal(t, firstRequest{Seen: 1000, Heard: true}, tn.claim(wish, c, 4*time.Second))
 	require.Empty(t, tn.lostClaims(f), "the stamp of that is not applied")
 	c.Liveness.Stamp = 1001
-	require.Equal(t, Asked{Seen: 1000, Heard: true}, tn.claim(wish, c, 5*time.Second), "the first ask counts")
+	require.Equal(t, firstRequest{Seen: 1000, Heard: true}, tn.claim(wish, c, 5*time.Second), "the first ask counts")
 	want := metastore.Admission{Name: "c", Nonce: raftlog.Nonce{98}, Addr: "x:1", Newest: 19, Replaces: 3, Seen: 1000}
 	require.Equal(t, []metastore.Admission{want}, tn.lostClaims(f))
 	require.Empty(t, tn.lostClaims(f))

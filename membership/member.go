@@ -16,9 +16,9 @@ type Peer struct {
 	Addr string
 }
 
-// ListHash returns a hash of the cluster name and the initial members that does not depend on
+// listHash returns a hash of the cluster name and the initial members that does not depend on
 // their order.
-func ListHash(cluster string, peers []Peer) [32]byte {
+func listHash(cluster string, peers []Peer) [32]byte {
 	h := sha256.New()
 	write := func(s string) {
 		var n [8]byte
@@ -114,7 +114,7 @@ func (s State) Unbound() bool {
 var joinMark raftlog.Nonce
 
 // markJoin adds or removes joinMark, and reports whether State changed.
-func (m *Member) markJoin(marked bool) (changed bool) {
+func (m *initialMember) markJoin(marked bool) (changed bool) {
 	if m.State.Belongs() || slices.Contains(m.State.Left, joinMark) == marked {
 		return false
 	}
@@ -128,9 +128,9 @@ func (m *Member) markJoin(marked bool) (changed bool) {
 	return true
 }
 
-// Member is the bootstrap state machine of one node. It does no I/O. Its methods report whether
+// initialMember is the bootstrap state machine of one node. It does no I/O. Its methods report whether
 // State changed, and the caller must persist a changed State before sending any message.
-type Member struct {
+type initialMember struct {
 	cluster string
 	self    Peer
 	nonce   raftlog.Nonce
@@ -139,15 +139,15 @@ type Member struct {
 	State   State
 }
 
-// NewMember returns the state machine of the node with the given name and nonce. If peers is
+// newInitialMember returns the state machine of the node with the given name and nonce. If peers is
 // empty, the node is not an initial member and only responds to requests.
-func NewMember(cluster, name string, nonce raftlog.Nonce, peers []Peer, state State) *Member {
-	m := &Member{
+func newInitialMember(cluster, name string, nonce raftlog.Nonce, peers []Peer, state State) *initialMember {
+	m := &initialMember{
 		cluster: cluster,
 		self:    Peer{Name: name},
 		nonce:   nonce,
 		peers:   sorted(peers),
-		hash:    ListHash(cluster, peers),
+		hash:    listHash(cluster, peers),
 		State:   state,
 	}
 	for _, p := range m.peers {
@@ -159,18 +159,18 @@ func NewMember(cluster, name string, nonce raftlog.Nonce, peers []Peer, state St
 }
 
 // Founds reports whether this member is the founder: the one that may bootstrap the cluster.
-func (m *Member) Founds() bool {
+func (m *initialMember) Founds() bool {
 	return len(m.peers) > 0 && m.peers[0].Name == m.self.Name && !m.State.Renounced && !m.State.Belongs()
 }
 
 // Ask returns the bootstrap request to send to peers in a round: a probe if this member may
 // bootstrap the cluster, and otherwise a request for the initial configuration.
-func (m *Member) Ask(process, round uint64) Ask {
-	kind := AskGenesis
+func (m *initialMember) Ask(process, round uint64) genesisAsk {
+	kind := askGenesis
 	if m.Founds() {
-		kind = AskProbe
+		kind = askProbe
 	}
-	return Ask{
+	return genesisAsk{
 		Kind:    kind,
 		Name:    m.self.Name,
 		Nonce:   m.nonce,
@@ -181,8 +181,8 @@ func (m *Member) Ask(process, round uint64) Ask {
 }
 
 // Answer returns the response to a peer's request and whether State changed.
-func (m *Member) Answer(ask Ask) (answer Answer, changed bool) {
-	answer = Answer{
+func (m *initialMember) Answer(ask genesisAsk) (answer genesisAnswer, changed bool) {
+	answer = genesisAnswer{
 		Name:    m.self.Name,
 		Nonce:   m.nonce,
 		Hash:    m.hash,
@@ -193,33 +193,33 @@ func (m *Member) Answer(ask Ask) (answer Answer, changed bool) {
 	if m.State.Recovered != nil {
 		// The initial configuration is obsolete: a node that has not adopted it yet was
 		// excluded by the recovery.
-		answer.Kind = AnswerMember
+		answer.Kind = answerMember
 		return answer, false
 	}
 	if g := m.State.Adopted; g != nil {
-		answer.Kind = AnswerGenesis
+		answer.Kind = answerGenesis
 		answer.Founding = g
 		return answer, false
 	}
 	if m.State.Joined != nil {
-		answer.Kind = AnswerMember
+		answer.Kind = answerMember
 		return answer, false
 	}
 
-	if m.State.Renounced && ask.Kind != AskShow {
-		answer.Kind = AnswerRenounced // so that the sender can tell its operator why no cluster forms
+	if m.State.Renounced && ask.Kind != askShow {
+		answer.Kind = answerRenounced // so that the sender can tell its operator why no cluster forms
 		return answer, false
 	}
 
 	switch ask.Kind {
-	case AskGenesis:
-		answer.Kind = AnswerUnconfigured
-	case AskProbe:
+	case askGenesis:
+		answer.Kind = answerUnconfigured
+	case askProbe:
 		return m.answerProbe(ask, answer)
-	case AskShow:
+	case askShow:
 		return m.answerShow(ask, answer)
 	default:
-		answer.Kind = AnswerNo
+		answer.Kind = answerNo
 	}
 	return answer, false
 }
@@ -228,15 +228,15 @@ func (m *Member) Answer(ask Ask) (answer Answer, changed bool) {
 // that this member has accepted. Before passing it to Answer, the caller must check that the
 // founder's listed address responds with the same nonce. Otherwise a delayed probe from a dead
 // incarnation could bind this member to an unreachable founder.
-func (m *Member) Strange(ask Ask) bool {
-	return ask.Kind == AskProbe && len(m.peers) > 0 && !m.State.Belongs() && ask.Name != m.self.Name && ask.Nonce != m.State.Bound
+func (m *initialMember) Strange(ask genesisAsk) bool {
+	return ask.Kind == askProbe && len(m.peers) > 0 && !m.State.Belongs() && ask.Name != m.self.Name && ask.Nonce != m.State.Bound
 }
 
 // answerProbe makes the probe's sender the only node that this member helps to bootstrap the
 // cluster. It rejects nodes that held that role earlier, which may have counted an earlier
 // response.
-func (m *Member) answerProbe(ask Ask, answer Answer) (Answer, bool) {
-	answer.Kind = AnswerUnconfigured
+func (m *initialMember) answerProbe(ask genesisAsk, answer genesisAnswer) (genesisAnswer, bool) {
+	answer.Kind = answerUnconfigured
 	if ask.Hash != m.hash || ask.Name == m.self.Name {
 		// This response cannot lead to a bootstrap: the member lists differ, or the probe comes
 		// from this node or another one with its name.
@@ -245,7 +245,7 @@ func (m *Member) answerProbe(ask Ask, answer Answer) (Answer, bool) {
 
 	fromFounder := len(m.peers) > 0 && ask.Name == m.peers[0].Name
 	if !fromFounder || slices.Contains(m.State.Left, ask.Nonce) {
-		answer.Kind = AnswerNo
+		answer.Kind = answerNo
 		return answer, false
 	}
 
@@ -261,52 +261,52 @@ func (m *Member) answerProbe(ask Ask, answer Answer) (Answer, bool) {
 
 // answerShow handles another node's initial configuration, shown to this node before it has
 // bootstrapped a cluster. This node gives up bootstrapping unless the configuration lists it.
-func (m *Member) answerShow(ask Ask, answer Answer) (Answer, bool) {
+func (m *initialMember) answerShow(ask genesisAsk, answer genesisAnswer) (genesisAnswer, bool) {
 	if ask.Founding == nil {
-		answer.Kind = AnswerNo
+		answer.Kind = answerNo
 		return answer, false
 	}
 	if _, ok := ask.Founding.lists(m.self.Name, m.nonce); ok {
-		answer.Kind = AnswerNo // this node will poll for the configuration and adopt it
+		answer.Kind = answerNo // this node will poll for the configuration and adopt it
 		return answer, false
 	}
 
-	answer.Kind = AnswerRenounced
+	answer.Kind = answerRenounced
 	return answer, m.renounce()
 }
 
-func (m *Member) renounce() (changed bool) {
+func (m *initialMember) renounce() (changed bool) {
 	changed = !m.State.Renounced
 	m.State.Renounced = true
 	return changed
 }
 
-// Learned is the result of Member.Learn.
-type Learned uint8
+// learned is the result of initialMember.Learn.
+type learned uint8
 
 const (
-	// LearnedAdopted means that the member is now in a cluster.
-	LearnedAdopted Learned = iota + 1
-	// LearnedNotListed means that a cluster exists that does not list this incarnation.
-	LearnedNotListed
-	// LearnedShow means that the initial configuration must first be shown to the bootstrapping
+	// learnedAdopted means that the member is now in a cluster.
+	learnedAdopted learned = iota + 1
+	// learnedNotListed means that a cluster exists that does not list this incarnation.
+	learnedNotListed
+	// learnedShow means that the initial configuration must first be shown to the bootstrapping
 	// node whose probe the member last accepted.
-	LearnedShow
+	learnedShow
 )
 
 // Learn processes a cluster's initial state, received from a peer. renounced is the nonce of
 // the node that gave up bootstrapping a cluster of its own when it saw f, or zero.
-func (m *Member) Learn(f *Founding, renounced raftlog.Nonce) (l Learned, changed bool) {
+func (m *initialMember) Learn(f *Founding, renounced raftlog.Nonce) (l learned, changed bool) {
 	if m.State.Belongs() {
-		return LearnedAdopted, false
+		return learnedAdopted, false
 	}
 	_, listed := f.lists(m.self.Name, m.nonce)
 	reserved := listed && f.Founder == m.State.Bound
 	if len(m.peers) == 0 && !reserved {
-		return LearnedNotListed, false // only Bootstrap can make this node an initial member
+		return learnedNotListed, false // only Bootstrap can make this node an initial member
 	}
 	if !listed {
-		return LearnedNotListed, m.renounce()
+		return learnedNotListed, m.renounce()
 	}
 
 	// The founder that this member is bound to may have counted its response for another cluster.
@@ -315,27 +315,27 @@ func (m *Member) Learn(f *Founding, renounced raftlog.Nonce) (l Learned, changed
 	expectedFounder := f.Founder == m.nonce || f.Founder == bound
 	boundGaveUp := !bound.IsZero() && bound == renounced
 	if !expectedFounder && !boundGaveUp {
-		return LearnedShow, false
+		return learnedShow, false
 	}
 
 	m.State.Adopted = f
-	return LearnedAdopted, true
+	return learnedAdopted, true
 }
 
-// Round collects the responses to one round of bootstrap requests.
-type Round struct {
-	m              *Member
+// probeRound collects the responses to one round of bootstrap requests.
+type probeRound struct {
+	m              *initialMember
 	process, round uint64
-	answers        map[string]Answer // by the name of the peer that was called
+	answers        map[string]genesisAnswer // by the name of the peer that was called
 }
 
 // NewRound starts a round.
-func (m *Member) NewRound(process, round uint64) *Round {
-	return &Round{m: m, process: process, round: round, answers: map[string]Answer{}}
+func (m *initialMember) NewRound(process, round uint64) *probeRound {
+	return &probeRound{m: m, process: process, round: round, answers: map[string]genesisAnswer{}}
 }
 
 // Add records peer's response. It ignores responses to another process or round.
-func (r *Round) Add(peer Peer, a Answer) {
+func (r *probeRound) Add(peer Peer, a genesisAnswer) {
 	if a.Process == r.process && a.Round == r.round {
 		r.answers[peer.Name] = a
 	}
@@ -344,22 +344,22 @@ func (r *Round) Add(peer Peer, a Answer) {
 // Reached reports whether this incarnation responded at its own listed address. A bootstrapping
 // node must check this before probing others. Otherwise a copy of its configuration on another
 // machine could bind them to an incarnation that they cannot reach.
-func (r *Round) Reached() bool {
+func (r *probeRound) Reached() bool {
 	a, ok := r.answers[r.m.self.Name]
 	return ok && a.Nonce == r.m.nonce
 }
 
-// Waiting returns an Obstacle for each initial member that blocks the bootstrap.
-func (r *Round) Waiting() []Obstacle {
-	var obstacles []Obstacle
+// Waiting returns an obstacle for each initial member that blocks the bootstrap.
+func (r *probeRound) Waiting() []obstacle {
+	var obstacles []obstacle
 	seen := map[raftlog.Nonce]string{}
 	for _, p := range r.m.peers {
 		a, ok := r.answers[p.Name]
-		add := func(why string) { obstacles = append(obstacles, Obstacle{Peer: p, Why: why}) }
+		add := func(why string) { obstacles = append(obstacles, obstacle{Peer: p, Why: why}) }
 		switch {
 		case !ok:
 			add("no answer")
-		case a.Kind != AnswerUnconfigured:
+		case a.Kind != answerUnconfigured:
 			add("rejects this node's bootstrap probe")
 		case a.Name != p.Name:
 			add("responds with the name " + a.Name)
@@ -378,15 +378,15 @@ func (r *Round) Waiting() []Obstacle {
 	return obstacles
 }
 
-// Obstacle describes why an initial member blocks the bootstrap.
-type Obstacle struct {
+// obstacle describes why an initial member blocks the bootstrap.
+type obstacle struct {
 	Peer Peer
 	Why  string
 }
 
 // Found creates the cluster's initial configuration from this round's responses and adopts it.
 // It returns nil if this member may not bootstrap the cluster or an initial member blocks it.
-func (r *Round) Found(id raftlog.ClusterID) *Founding {
+func (r *probeRound) Found(id raftlog.ClusterID) *Founding {
 	if !r.m.Founds() || len(r.Waiting()) > 0 {
 		return nil
 	}
@@ -400,9 +400,9 @@ func (r *Round) Found(id raftlog.ClusterID) *Founding {
 }
 
 // Genesis returns an initial configuration that a peer sent in this round, or nil.
-func (r *Round) Genesis() *Founding {
+func (r *probeRound) Genesis() *Founding {
 	for _, p := range r.m.peers {
-		if a, ok := r.answers[p.Name]; ok && a.Kind == AnswerGenesis {
+		if a, ok := r.answers[p.Name]; ok && a.Kind == answerGenesis {
 			return a.Founding
 		}
 	}
@@ -411,9 +411,9 @@ func (r *Round) Genesis() *Founding {
 
 // Exists reports whether a peer responded that it is in a cluster but has no initial
 // configuration to offer.
-func (r *Round) Exists() bool {
+func (r *probeRound) Exists() bool {
 	for _, a := range r.answers {
-		if a.Kind == AnswerMember {
+		if a.Kind == answerMember {
 			return true
 		}
 	}
@@ -422,9 +422,9 @@ func (r *Round) Exists() bool {
 
 // renounced returns the names of the peers that responded that they will never take part in a
 // bootstrap.
-func (r *Round) renounced() (names []string) {
+func (r *probeRound) renounced() (names []string) {
 	for _, p := range r.m.peers {
-		if r.answers[p.Name].Kind == AnswerRenounced {
+		if r.answers[p.Name].Kind == answerRenounced {
 			names = append(names, p.Name)
 		}
 	}
@@ -433,7 +433,7 @@ func (r *Round) renounced() (names []string) {
 
 // Join records that a cluster has admitted this node. joined is false if the node already
 // adopted an initial configuration or joined with other IDs.
-func (m *Member) Join(j Joined) (joined, changed bool) {
+func (m *initialMember) Join(j Joined) (joined, changed bool) {
 	if m.State.Belongs() {
 		return m.State.Joined != nil && *m.State.Joined == j, false
 	}

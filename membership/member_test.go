@@ -29,19 +29,19 @@ type simulation struct {
 
 // incarnation is a data directory and the process that runs on it.
 type incarnation struct {
-	m       *Member
+	m       *initialMember
 	process uint64
 	number  uint64
-	round   *Round
+	round   *probeRound
 }
 
 // wire is a request or response in flight.
 type wire struct {
 	from   *incarnation
 	to     Peer
-	ask    Ask
-	answer *Answer
-	then   func(Answer)
+	ask    genesisAsk
+	answer *genesisAnswer
+	then   func(genesisAnswer)
 }
 
 func newSimulation(seed uint64, members int) *simulation {
@@ -58,7 +58,7 @@ func newSimulation(seed uint64, members int) *simulation {
 
 func (w *simulation) newIncarnation(name string) *incarnation {
 	w.nonces++
-	return &incarnation{m: NewMember("c", name, raftlog.Nonce{w.nonces}, w.peers, State{}), process: uint64(w.nonces) << 32}
+	return &incarnation{m: newInitialMember("c", name, raftlog.Nonce{w.nonces}, w.peers, State{}), process: uint64(w.nonces) << 32}
 }
 
 func (w *simulation) all() []*incarnation {
@@ -79,9 +79,9 @@ func (w *simulation) current(l *incarnation) bool {
 	return false
 }
 
-func (w *simulation) send(from *incarnation, to Peer, ask Ask, then func(Answer)) {
+func (w *simulation) send(from *incarnation, to Peer, ask genesisAsk, then func(genesisAnswer)) {
 	process := from.process
-	w.wires = append(w.wires, wire{from: from, to: to, ask: ask, then: func(a Answer) {
+	w.wires = append(w.wires, wire{from: from, to: to, ask: ask, then: func(a genesisAnswer) {
 		if w.current(from) && from.process == process {
 			then(a)
 		}
@@ -98,19 +98,19 @@ func (w *simulation) beginRound(l *incarnation) {
 	ask := l.m.Ask(l.process, l.number)
 	askAll := func() {
 		for _, p := range w.peers {
-			w.send(l, p, ask, func(a Answer) {
+			w.send(l, p, ask, func(a genesisAnswer) {
 				if l.round != nil {
 					l.round.Add(p, a)
 				}
 			})
 		}
 	}
-	if ask.Kind != AskProbe {
+	if ask.Kind != askProbe {
 		askAll()
 		return
 	}
 	reached := false
-	w.send(l, l.m.self, ask, func(a Answer) {
+	w.send(l, l.m.self, ask, func(a genesisAnswer) {
 		if l.round != nil && !reached {
 			l.round.Add(l.m.self, a)
 			if reached = l.round.Reached(); reached {
@@ -138,23 +138,23 @@ func (w *simulation) endRound(l *incarnation) {
 	w.ids++
 	if f := r.Found(raftlog.ClusterID{w.ids}); f != nil {
 		offer := l.m.Ask(l.process, l.number)
-		offer.Kind, offer.Founding = AskOffer, f
+		offer.Kind, offer.Founding = askOffer, f
 		for _, p := range w.peers {
-			w.send(l, p, offer, func(Answer) {})
+			w.send(l, p, offer, func(genesisAnswer) {})
 		}
 	}
 }
 
 func (w *simulation) learn(l *incarnation, f *Founding) {
-	if learned, _ := l.m.Learn(f, raftlog.Nonce{}); learned != LearnedShow {
+	if learned, _ := l.m.Learn(f, raftlog.Nonce{}); learned != learnedShow {
 		return
 	}
 	show := l.m.Ask(l.process, 0)
-	show.Kind, show.Founding = AskShow, f
-	w.send(l, w.peers[0], show, func(a Answer) {
-		if a.Kind == AnswerGenesis {
+	show.Kind, show.Founding = askShow, f
+	w.send(l, w.peers[0], show, func(a genesisAnswer) {
+		if a.Kind == answerGenesis {
 			l.m.Learn(a.Founding, raftlog.Nonce{})
-		} else if a.Kind == AnswerRenounced || a.Kind == AnswerMember {
+		} else if a.Kind == answerRenounced || a.Kind == answerMember {
 			l.m.Learn(f, a.Nonce)
 		}
 	})
@@ -172,9 +172,9 @@ func (w *simulation) deliver(i int, twice bool) {
 	}
 	l := w.byAddr[m.to.Addr]
 	ask := m.ask
-	if ask.Kind == AskOffer {
+	if ask.Kind == askOffer {
 		w.learn(l, ask.Founding)
-		ask.Kind = AskGenesis
+		ask.Kind = askGenesis
 	}
 	reply := func() {
 		a, _ := l.m.Answer(ask)
@@ -186,8 +186,8 @@ func (w *simulation) deliver(i int, twice bool) {
 	}
 	bound := l.m.State.Bound
 	back := l.m.Ask(l.process, 0)
-	back.Kind = AskGenesis
-	w.send(l, w.peers[0], back, func(a Answer) {
+	back.Kind = askGenesis
+	w.send(l, w.peers[0], back, func(a genesisAnswer) {
 		if a.Nonce == ask.Nonce && (!l.m.Strange(ask) || l.m.State.Bound == bound) {
 			reply()
 		}
@@ -229,7 +229,7 @@ func (w *simulation) join(l *incarnation) {
 func (w *simulation) restart(l *incarnation) {
 	l.process++
 	l.round = nil
-	l.m = NewMember("c", l.m.self.Name, l.m.nonce, w.peers, l.m.State)
+	l.m = newInitialMember("c", l.m.self.Name, l.m.nonce, w.peers, l.m.State)
 }
 
 func (w *simulation) wipe(addr string) {
@@ -377,14 +377,14 @@ func TestGenesisNeverMakesTwoClusters(t *testing.T) {
 // Property: J2
 func TestEarlierFounderIsRejected(t *testing.T) {
 	peers := []Peer{{"a", "a"}, {"b", "b"}, {"c", "c"}}
-	c := NewMember("c", "c", raftlog.Nonce{3}, peers, State{})
-	probe := func(nonce byte) Answer {
-		a, _ := c.Answer(NewMember("c", "a", raftlog.Nonce{nonce}, peers, State{}).Ask(1, 1))
+	c := newInitialMember("c", "c", raftlog.Nonce{3}, peers, State{})
+	probe := func(nonce byte) genesisAnswer {
+		a, _ := c.Answer(newInitialMember("c", "a", raftlog.Nonce{nonce}, peers, State{}).Ask(1, 1))
 		return a
 	}
-	require.Equal(t, AnswerUnconfigured, probe(1).Kind)
-	require.Equal(t, AnswerUnconfigured, probe(2).Kind)
-	require.Equal(t, AnswerNo, probe(1).Kind, "the first incarnation may have counted the earlier response")
+	require.Equal(t, answerUnconfigured, probe(1).Kind)
+	require.Equal(t, answerUnconfigured, probe(2).Kind)
+	require.Equal(t, answerNo, probe(1).Kind, "the first incarnation may have counted the earlier response")
 
 	// The first incarnation bootstrapped before losing its disk. Its offer arrives late, when
 	// the second may be relying on this member's response.
@@ -393,28 +393,28 @@ func TestEarlierFounderIsRejected(t *testing.T) {
 		first.Members = append(first.Members, FoundingMember{Name: p.Name, Nonce: raftlog.Nonce{byte(i + 1)}, Addr: p.Addr})
 	}
 	learned, changed := c.Learn(first, raftlog.Nonce{})
-	require.Equal(t, LearnedShow, learned)
+	require.Equal(t, learnedShow, learned)
 	require.False(t, changed)
 	learned, _ = c.Learn(first, raftlog.Nonce{9})
-	require.Equal(t, LearnedShow, learned, "another incarnation's renouncement does not unbind it")
+	require.Equal(t, learnedShow, learned, "another incarnation's renouncement does not unbind it")
 	learned, changed = c.Learn(first, raftlog.Nonce{2})
-	require.Equal(t, LearnedAdopted, learned)
+	require.Equal(t, learnedAdopted, learned)
 	require.True(t, changed)
 }
 
 // Property: J2
 func TestStaleResponsesAreIgnored(t *testing.T) {
 	peers := []Peer{{"a", "a"}, {"b", "b"}}
-	a := NewMember("c", "a", raftlog.Nonce{1}, peers, State{})
-	b := NewMember("c", "b", raftlog.Nonce{2}, peers, State{})
+	a := newInitialMember("c", "a", raftlog.Nonce{1}, peers, State{})
+	b := newInitialMember("c", "b", raftlog.Nonce{2}, peers, State{})
 	self, _ := a.Answer(a.Ask(7, 2))
-	for _, late := range []Ask{a.Ask(7, 1), a.Ask(6, 2)} {
+	for _, late := range []genesisAsk{a.Ask(7, 1), a.Ask(6, 2)} {
 		r := a.NewRound(7, 2)
 		r.Add(peers[0], self)
 		answer, _ := b.Answer(late)
 		r.Add(peers[1], answer)
 		require.Nil(t, r.Found(raftlog.ClusterID{1}))
-		require.Equal(t, []Obstacle{{peers[1], "no answer"}}, r.Waiting())
+		require.Equal(t, []obstacle{{peers[1], "no answer"}}, r.Waiting())
 	}
 	r := a.NewRound(7, 2)
 	r.Add(peers[0], self)

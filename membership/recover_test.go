@@ -177,11 +177,11 @@ func TestPlanReportsEntriesLostWithCorruptMetadata(t *testing.T) {
 
 // After a recovery, a late initial member must join instead of adopting the Founding.
 func TestRecoveredNodeOffersNoFounding(t *testing.T) {
-	m := NewMember("orders", "a", raftlog.Nonce{1}, three, recoveredState(sampleFounding()))
-	for _, kind := range []AskKind{AskGenesis, AskProbe} {
-		answer, changed := m.Answer(Ask{Kind: kind, Name: "b", Nonce: raftlog.Nonce{2}, Hash: m.hash})
+	m := newInitialMember("orders", "a", raftlog.Nonce{1}, three, recoveredState(sampleFounding()))
+	for _, kind := range []askKind{askGenesis, askProbe} {
+		answer, changed := m.Answer(genesisAsk{Kind: kind, Name: "b", Nonce: raftlog.Nonce{2}, Hash: m.hash})
 		require.False(t, changed)
-		require.Equal(t, AnswerMember, answer.Kind)
+		require.Equal(t, answerMember, answer.Kind)
 		require.Nil(t, answer.Founding)
 	}
 }

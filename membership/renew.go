@@ -19,7 +19,7 @@ func (g *Genesis) Renew(save func(State) (raftlog.Nonce, error)) error {
 
 	g.cfg.Nonce = nonce
 	g.adopted = make(chan struct{})
-	g.mu.member = NewMember(g.cfg.Cluster, g.cfg.Name, nonce, g.cfg.Peers, state)
+	g.mu.member = newInitialMember(g.cfg.Cluster, g.cfg.Name, nonce, g.cfg.Peers, state)
 	g.mu.notListed = true
 	return nil
 }

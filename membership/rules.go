@@ -67,11 +67,11 @@ func (r Rules) WithDefaults() Rules {
 	return r
 }
 
-// Validate returns a *ConfigError for the first field that is out of range.
+// validate returns a *ConfigError for the first field that is out of range.
 //
 // PromoteAfter must exceed CallTimeout, so that a new leader's first call to each learner has
 // finished before any promotion.
-func (r Rules) Validate() error {
+func (r Rules) validate() error {
 	within := func(field string, d, low, high time.Duration) error {
 		if d < low || d > high {
 			return &ConfigError{"Rules." + field, d, fmt.Sprintf("%v to %v", low, high)}

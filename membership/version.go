@@ -10,7 +10,7 @@ import (
 // version upgrade.
 const silentForVersion = 10 * time.Minute
 
-// NextVersion returns the newest cluster version that every member has announced support for in
+// nextVersion returns the newest cluster version that every member has announced support for in
 // this term, and at least the current version. A majority of the voters must have made an
 // announcement. Every member must support the version, because one that skipped an unknown
 // command would diverge.
@@ -21,8 +21,8 @@ const silentForVersion = 10 * time.Minute
 // 1 send no announcements.
 //
 // If a new incarnation has requested to replace a member, its supported version counts as soon
-// as Admit would allow the replacement. This avoids the ten-minute wait after a disk is lost.
-func NextVersion(f *Facts) uint64 {
+// as admit would allow the replacement. This avoids the ten-minute wait after a disk is lost.
+func nextVersion(f *Facts) uint64 {
 	if !f.Leads {
 		return f.Version
 	}
@@ -60,10 +60,10 @@ func (k *Known) gone() bool {
 	return k.Announced == 0 && min(k.Silent, k.Idle) >= silentForVersion
 }
 
-// Behind returns the names of the members that have not announced, in this term, support for
+// membersBehind returns the names of the members that have not announced, in this term, support for
 // the newest cluster version that this build knows. They are sorted by node ID. It returns nil
 // unless f.Leads.
-func Behind(f *Facts) (names []string) {
+func membersBehind(f *Facts) (names []string) {
 	if !f.Leads || f.Version >= metastore.NewestVersion {
 		return nil
 	}

@@ -2,19 +2,19 @@ package membership
 
 import "slices"
 
-// Limits on the redirects that a Walk accepts.
+// Limits on the redirects that a walk accepts.
 const (
 	maxHints   = 4   // redirects followed per attempt
 	maxLeaders = 8   // leader addresses remembered
 	maxAddr    = 261 // address length in bytes
 )
 
-// Leaders holds up to 8 distinct addresses of recent or reported leaders, newest first. The
+// recentLeaders holds up to 8 distinct addresses of recent or reported leaders, newest first. The
 // zero value is empty.
-type Leaders struct{ addrs []string }
+type recentLeaders struct{ addrs []string }
 
 // Remember adds addr, or moves it to the front.
-func (l *Leaders) Remember(addr string) {
+func (l *recentLeaders) Remember(addr string) {
 	at := slices.Index(l.addrs, addr)
 	if at < 0 {
 		at = min(len(l.addrs), maxLeaders-1)
@@ -23,21 +23,21 @@ func (l *Leaders) Remember(addr string) {
 }
 
 // All returns the addresses, newest first.
-func (l *Leaders) All() []string { return slices.Clone(l.addrs) }
+func (l *recentLeaders) All() []string { return slices.Clone(l.addrs) }
 
-// Walk orders the addresses of one attempt to find the leader: recent leaders, then peers, each
+// walk orders the addresses of one attempt to find the leader: recent leaders, then peers, each
 // at most once. Up to four redirects are followed immediately.
-type Walk struct {
+type walk struct {
 	check func(addr string) bool
 	queue []string
 	asked []string
 	hints int
 }
 
-// NewWalk starts an attempt that skips the address self. check validates an address for the
+// newWalk starts an attempt that skips the address self. check validates an address for the
 // transport; if it is nil, all addresses are valid.
-func NewWalk(peers []string, leaders *Leaders, self string, check func(string) bool) *Walk {
-	w := &Walk{check: check, queue: slices.Concat(leaders.addrs, peers)}
+func newWalk(peers []string, leaders *recentLeaders, self string, check func(string) bool) *walk {
+	w := &walk{check: check, queue: slices.Concat(leaders.addrs, peers)}
 	if self != "" {
 		w.asked = append(w.asked, self)
 	}
@@ -45,7 +45,7 @@ func NewWalk(peers []string, leaders *Leaders, self string, check func(string) b
 }
 
 // Next returns the next address to try. ok is false if none remain.
-func (w *Walk) Next() (addr string, ok bool) {
+func (w *walk) Next() (addr string, ok bool) {
 	for len(w.queue) > 0 {
 		addr = w.queue[0]
 		w.queue = w.queue[1:]
@@ -59,7 +59,7 @@ func (w *Walk) Next() (addr string, ok bool) {
 
 // Hint makes the redirect target addr the next address and reports whether it did so. It
 // ignores addresses that are invalid or were already tried, and redirects beyond the limit.
-func (w *Walk) Hint(addr string) bool {
+func (w *walk) Hint(addr string) bool {
 	if w.hints == maxHints || !w.Good(addr) || slices.Contains(w.asked, addr) {
 		return false
 	}
@@ -69,6 +69,6 @@ func (w *Walk) Hint(addr string) bool {
 }
 
 // Good reports whether addr is a valid address.
-func (w *Walk) Good(addr string) bool {
+func (w *walk) Good(addr string) bool {
 	return addr != "" && len(addr) <= maxAddr && (w.check == nil || w.check(addr))
 }

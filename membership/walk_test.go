@@ -10,7 +10,7 @@ import (
 
 // Property: J7
 func TestLeadersAreRemembered(t *testing.T) {
-	var l Leaders
+	var l recentLeaders
 	for i := range 10 {
 		l.Remember(fmt.Sprintf("n%d", i))
 	}
@@ -26,7 +26,7 @@ func TestLeadersAreRemembered(t *testing.T) {
 
 // Property: J6, J7
 func TestWalk(t *testing.T) {
-	walk := func(w *Walk) (all []string) {
+	walk := func(w *walk) (all []string) {
 		for {
 			addr, ok := w.Next()
 			if !ok {
@@ -35,13 +35,13 @@ func TestWalk(t *testing.T) {
 			all = append(all, addr)
 		}
 	}
-	var l Leaders
+	var l recentLeaders
 	l.Remember("b")
 	l.Remember("x")
-	w := NewWalk([]string{"a", "b", "", "self", "c"}, &l, "self", nil)
+	w := newWalk([]string{"a", "b", "", "self", "c"}, &l, "self", nil)
 	require.Equal(t, []string{"x", "b", "a", "c"}, walk(w), "remembered leaders first, each once, not itself")
 
-	w = NewWalk([]string{"a", "b"}, &Leaders{}, "self", func(addr string) bool { return !strings.HasSuffix(addr, ":0") })
+	w = newWalk([]string{"a", "b"}, &recentLeaders{}, "self", func(addr string) bool { return !strings.HasSuffix(addr, ":0") })
 	next, _ := w.Next()
 	require.Equal(t, "a", next)
 	require.False(t, w.Hint(""), "it does not know the leader")

@@ -188,10 +188,10 @@
 // [Store.Barrier] to make the read linearizable; see also [Store.FindTopic]. Reads are served from
 // memory, except for reads of tombstones, loads and settings.
 //
-// # Mirrors
+// # Clients
 //
 // A node that is not a member can keep a copy of the topics and members in memory; see
-// [OpenMirror]. It long-polls any member for the changes since its applied index, so members
+// [OpenClient]. It long-polls any member for the changes since its applied index, so members
 // keep no state for it.
 //
 // # Errors

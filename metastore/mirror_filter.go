@@ -21,9 +21,9 @@ import (
 // filteredMark is the last of the deleted topics in a filtered update. No topic has it, so earlier releases ignore it.
 var filteredMark raftlog.Incarnation
 
-// A MirrorFilter is not meant for hosts: it is exported only for the packages of this module.
+// A PollFilter is not meant for hosts: it is exported only for the packages of this module.
 // It limits what a mirror gets. The zero value gives it everything.
-type MirrorFilter struct {
+type PollFilter struct {
 	// Topics, if not nil, returns those of some topics that the mirror gets. It must not modify them.
 	Topics func([]*Topic) ([]*Topic, error)
 	// Refusal, if not nil, returns the error for a mirror that needs metadata. One that has some keeps that, and gets
@@ -32,7 +32,7 @@ type MirrorFilter struct {
 }
 
 // awaitUpdate waits for news, and returns what a filter leaves of them.
-func (s *Store) awaitUpdate(ctx context.Context, q mirrorRequest, f MirrorFilter) (*mirrorUpdate, error) {
+func (s *Store) awaitUpdate(ctx context.Context, q mirrorRequest, f PollFilter) (*mirrorUpdate, error) {
 	awaited := q
 	if f.Refusal != nil {
 		awaited.since = s.machine.applied().Index // its own stays behind, which would end every wait at once
@@ -53,7 +53,7 @@ func (s *Store) awaitUpdate(ctx context.Context, q mirrorRequest, f MirrorFilter
 	return u, nil
 }
 
-func (m *machine) filteredChanges(q mirrorRequest, f MirrorFilter) (u *mirrorUpdate, err error) {
+func (m *machine) filteredChanges(q mirrorRequest, f PollFilter) (u *mirrorUpdate, err error) {
 	switch {
 	case f.Refusal != nil:
 		u = &mirrorUpdate{index: q.since}

@@ -14,7 +14,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// MethodMirror is the call that updates a mirror; see [OpenMirror]. The member keeps
+// MethodPoll is the call that updates a mirror; see [OpenClient]. The member keeps
 // nothing between calls, and any member can continue where another left off.
 //
 // Notation and records are those of format.go.
@@ -38,7 +38,7 @@ import (
 // The last deleted ID is zero if the member has left topics out; see mirror_filter.go.
 //
 // A member refuses below cluster version 5, and names those that hold the version back.
-const MethodMirror = "meta.mirror"
+const MethodPoll = "meta.mirror"
 
 const (
 	mirrorVersion = 1
@@ -189,20 +189,20 @@ func decodeMirrorUpdate(b []byte) (*mirrorUpdate, error) {
 	return u, d.End()
 }
 
-// serveMirror serves MethodMirror.
+// serveMirror serves MethodPoll.
 func (s *Store) serveMirror(ctx context.Context, _ raftlog.NodeID, request []byte) ([]byte, error) {
-	return s.ServeMirror(ctx, request, MirrorFilter{})
+	return s.ServePoll(ctx, request, PollFilter{})
 }
 
-// ServeMirror is not meant for hosts: it is exported only for the packages of this module.
-// It serves MethodMirror with a filter.
-func (s *Store) ServeMirror(ctx context.Context, request []byte, f MirrorFilter) ([]byte, error) {
+// ServePoll is not meant for hosts: it is exported only for the packages of this module.
+// It serves MethodPoll with a filter.
+func (s *Store) ServePoll(ctx context.Context, request []byte, f PollFilter) ([]byte, error) {
 	if len(request) > 0 && request[0] > mirrorVersion {
-		return nil, &UnsupportedError{Call: MethodMirror}
+		return nil, &UnsupportedError{Call: MethodPoll}
 	}
 	q, err := decodeMirrorRequest(request)
 	if err != nil {
-		return nil, raftlog.Refused(fmt.Errorf("metastore: %s request: %w", MethodMirror, err))
+		return nil, raftlog.Refused(fmt.Errorf("metastore: %s request: %w", MethodPoll, err))
 	}
 	if f.Refusal != nil && (q.since == 0 || q.atLeast > q.since) {
 		return nil, f.Refusal()

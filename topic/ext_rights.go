@@ -11,7 +11,7 @@ import (
 // CheckWrite implements ext.Host. Members of every release check a request's rights before they look at
 // their replica, which then rejects this one for its term and for its missing batch.
 func (h extHost) CheckWrite(ctx context.Context, p ext.Partition) error {
-	if !h.m.cfg.Meta.IsMirror() {
+	if !h.m.cfg.Meta.IsClient() {
 		return nil
 	}
 

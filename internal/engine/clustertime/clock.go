@@ -117,7 +117,7 @@ func (c *Clock) Fetch(ctx context.Context) (Reading, error) { return c.fetch(ctx
 // fetch returns the time of a topic's store, or of the cluster if topic is empty.
 func (c *Clock) fetch(ctx context.Context, topic string) (Reading, error) {
 	var l *line
-	if c.env.Meta.IsMirror() {
+	if c.env.Meta.IsClient() {
 		l = c.ask(ctx, topic)
 	} else {
 		c.Await(ctx)

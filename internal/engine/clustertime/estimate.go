@@ -18,7 +18,7 @@ type Estimate struct {
 
 // Now returns about Steady.Now of a topic, or false if that is not known.
 func (e *Estimate) Now(ctx context.Context, c *Clock, topic string) (time.Time, bool) {
-	if c.env.Meta.IsMirror() {
+	if c.env.Meta.IsClient() {
 		return e.ask(ctx, c, topic)
 	}
 

@@ -9,7 +9,7 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// serveMetadata serves metastore.MethodMirror and clientMethod with what the peer's user may see.
+// serveMetadata serves metastore.MethodPoll and clientMethod with what the peer's user may see.
 func (n *Network) serveMetadata(ctx context.Context, q request) ([]byte, error) {
 	p := n.parts.Load()
 	if p == nil {
@@ -23,7 +23,7 @@ func (n *Network) serveMetadata(ctx context.Context, q request) ([]byte, error) 
 		return nil, err
 	}
 
-	var filter metastore.MirrorFilter
+	var filter metastore.PollFilter
 	switch sight {
 	case permit.SeesNothing:
 		filter.Refusal = func() error { return gate.DenyWithoutRule(user) }
@@ -31,13 +31,13 @@ func (n *Network) serveMetadata(ctx context.Context, q request) ([]byte, error) 
 		filter.Topics = func(all []*metastore.Topic) ([]*metastore.Topic, error) { return gate.Visible(ctx, user, p.Meta, all) }
 	case permit.SeesAll:
 	}
-	return p.Meta.ServeMirror(ctx, q.body, filter)
+	return p.Meta.ServePoll(ctx, q.body, filter)
 }
 
 // servesInstead reports whether a relay must answer a call itself. The target does not learn the user, so it would send all
 // metadata, and any member can continue where another has left off.
 func (n *Network) servesInstead(ctx context.Context, from transport.Peer, method string) bool {
-	if from.User == "" || !n.cfg.Gate.Restricts() || (method != metastore.MethodMirror && method != clientMethod) {
+	if from.User == "" || !n.cfg.Gate.Restricts() || (method != metastore.MethodPoll && method != clientMethod) {
 		return false
 	}
 

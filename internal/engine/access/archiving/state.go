@@ -71,7 +71,7 @@ func (m *Member) NoteBackup(ctx context.Context, began time.Time) error {
 
 // Status describes the cluster's archive and its last backup, from the local metadata.
 func (m *Member) Status() (b status.Backups) {
-	if m.Env.Meta.IsMirror() {
+	if m.Env.Meta.IsClient() {
 		return b
 	}
 
