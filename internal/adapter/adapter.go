@@ -7,7 +7,10 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/engine/group"
+	"github.com/stelelog/stele/internal/engine/ingress"
 	"github.com/stelelog/stele/internal/engine/statehost"
+	"github.com/stelelog/stele/internal/engine/txn"
 	"github.com/stelelog/stele/internal/node/credwatch"
 	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/internal/problem"
@@ -16,9 +19,6 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
-	"github.com/stelelog/stele/topic/group"
-	"github.com/stelelog/stele/topic/ingress"
-	"github.com/stelelog/stele/topic/txn"
 )
 
 // Node is the result of stele.Node.Internals.

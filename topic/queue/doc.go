@@ -1,4 +1,5 @@
-// Package queue shares the records of a topic among any number of workers.
+// Package queue has the settings, messages and errors of work queues. A queue shares the records of
+// a topic among any number of workers.
 //
 // A worker receives a record under a lease and acknowledges it when the work is
 // done. If the lease ends first, the record is delivered again. Delivery is at
@@ -13,11 +14,9 @@
 //		return send(ctx, m.Value)
 //	})
 //
-// The leader of a partition with queues runs goroutines that commit requests, end
-// long polls and relay dead letters; on partition 0, another distributes the
-// definitions. They end with the leadership. A node with waiting workers runs one
-// long poll per queue and partition. Concurrent calls of Receive and Ack on a node
-// share one request per queue and partition.
+// The methods of a queue are documented with stele.Queue. This package declares the values that they
+// take and return, such as [Config], [WorkConfig] and [Message]. A handler returns [Permanent], [RetryAfter]
+// or [Snooze] to choose what happens to its job.
 //
 // # Delays and postponed jobs
 //

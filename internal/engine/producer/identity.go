@@ -203,7 +203,7 @@ func (p *Producer) allocate(last identity) (identity, error) {
 	return p.name.held, nil
 }
 
-// Claim implements topic.Producer.Claim.
+// Claim implements stele.Producer.Claim.
 func (p *Producer) Claim(ctx context.Context) error {
 	return request.Explain(ctx, p.claim(ctx), "claim producer name %q", p.cfg.Name)
 }

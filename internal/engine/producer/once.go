@@ -55,7 +55,7 @@ func newMessage(id string, r record.Record) *message {
 	return m
 }
 
-// ProduceOnce implements topic.Producer.ProduceOnce.
+// ProduceOnce implements stele.Producer.ProduceOnce.
 func (p *Producer) ProduceOnce(ctx context.Context, topic, id string, r record.Record) (at record.Position, duplicate bool, err error) {
 	m := newMessage(id, r)
 	if p.env.Trace != nil {

@@ -190,7 +190,7 @@ func resolve(pkg string, file *ast.File, e ast.Expr) symbol {
 		qualifier := e.X.(*ast.Ident).Name
 		for _, spec := range file.Imports {
 			imported := strings.Trim(spec.Path.Value, `"`)
-			if path.Base(imported) == qualifier || spec.Name.String() == qualifier {
+			if spec.Name == nil && path.Base(imported) == qualifier || spec.Name.String() == qualifier {
 				return symbol{imported, e.Sel.Name}
 			}
 		}

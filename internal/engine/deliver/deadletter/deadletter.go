@@ -25,7 +25,7 @@ const (
 	Attempts  = "stele-attempts"
 	Reason    = "stele-reason"
 	Error     = "stele-error"
-	Redrive   = "stele-redrive" // topic/queue; every other consumer skips the record
+	Redrive   = "stele-redrive" // internal/engine/queue; every other consumer skips the record
 )
 
 // ErrPermanent matches the error of a handler whose record is not to be retried.

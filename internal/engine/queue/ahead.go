@@ -1,0 +1,158 @@
+package queue
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/engine/deliver/job"
+	"github.com/stelelog/stele/internal/engine/machine/queuestate"
+	"github.com/stelelog/stele/internal/since"
+	"github.com/stelelog/stele/raftlog"
+)
+
+// A worker needs a quorum write for each lease, which takes longer than a short job does. A worker whose jobs are
+// short therefore asks for one job ahead. It gets a pair of jobs, runs them in turn, and acknowledges both with the
+// request for its next pair. The leader adds such jobs only once each worker of the request has its first.
+//
+// Three rules keep this from changing what happens to a job:
+//
+//   - Both jobs of a pair are on their first attempt, which is not their last. A crash can cost them that attempt,
+//     but it dead-letters neither, and they run singly from then on.
+//   - Neither job is held for longer than maxHold while the other runs. The second is then released to all workers,
+//     or the first is acknowledged.
+//   - The second job starts within aheadWindow of the request for it, or not at all. Pause waits that long.
+const (
+	// A worker asks for pairs after shortStreak jobs in a row that succeeded within shortJob.
+	shortJob    = 10 * time.Millisecond
+	shortStreak = 8
+
+	maxHold     = 25 * time.Millisecond
+	aheadWindow = 100 * time.Millisecond
+	// minAheadVisibility leaves the second job time to extend its lease, however late it starts.
+	minAheadVisibility = time.Second
+)
+
+// asksAhead reports whether the worker's next request is for a pair.
+func (w *worker) asksAhead() bool {
+	return w.prefetch == nil && w.streak >= shortStreak // WorkConfig.Prefetch is an exact limit
+}
+
+// processAndRate is process, and notes whether the job was short.
+func (w *worker) processAndRate(ctx context.Context, m Message) error {
+	began := time.Now()
+	failure := w.process(ctx, m)
+
+	// Where a lease takes long to arrive, the second job of a pair would only be released again.
+	ended := time.Now()
+	if failure == nil && ended.Sub(began) < shortJob && ended.Sub(termsOf(&m).Asked) < aheadWindow-maxHold {
+		w.streak = min(w.streak+1, shortStreak)
+	} else {
+		w.streak = 0
+	}
+	return failure
+}
+
+// runPair handles and settles a pair of jobs. Like finish, it returns those that were leased along with that.
+func (w *worker) runPair(ctx context.Context, first, second Message) (next []Message) {
+	held, failure := w.processHolding(ctx, first, second, queuestate.Release)
+	if !held {
+		return w.finish(ctx, first, failure)
+	}
+
+	stopping := ctx.Err() != nil || w.service.stop.Reason() != nil
+	if failure != nil || stopping || time.Since(termsOf(&second).Asked) >= aheadWindow {
+		w.store(ctx, second, w.opFor(queuestate.Release, second), call{})
+		return w.finish(ctx, first, failure)
+	}
+
+	held, failure = w.processHolding(ctx, second, first, queuestate.Ack)
+	if held && failure == nil {
+		return w.finish(ctx, second, nil, job.Receipt(first.Receipt).Item())
+	}
+	if held {
+		w.store(ctx, first, w.opFor(queuestate.Ack, first), call{})
+	}
+	return w.finish(ctx, second, failure)
+}
+
+// processHolding processes m while the worker holds another job. After maxHold, it settles that job with an
+// operation of a kind. It reports whether the job is still held.
+func (w *worker) processHolding(ctx context.Context, m, other Message, kind queuestate.Kind) (held bool, failure error) {
+	settled := make(chan struct{})
+	timer := time.AfterFunc(maxHold, func() {
+		defer close(settled)
+		w.store(ctx, other, w.opFor(kind, other), call{})
+	})
+
+	failure = w.processAndRate(ctx, m)
+	if timer.Stop() {
+		return true, failure
+	}
+
+	<-settled // a stopping node waits for this worker, and a later lease is not to overtake a released job
+	return false, failure
+}
+
+// splitAhead divides the messages for a request into those for its limit, and first attempts that were leased
+// ahead. It reorders them.
+func splitAhead(messages []Message, limit int) (now, ahead []Message) {
+	if len(messages) <= limit {
+		return messages, nil
+	}
+
+	slices.SortStableFunc(messages, func(a, b Message) int { return cmp.Compare(b.Attempt, a.Attempt) })
+	return messages[:limit:limit], messages[limit:]
+}
+
+// takesAhead reports whether c has asked for a pair, and has a message that may begin one.
+func (c *call) takesAhead() bool {
+	return c.ahead && len(c.messages) == 1 && c.messages[0].Attempt == 1
+}
+
+// allowsAhead reports whether a leader may lease jobs of a queue ahead.
+func (s *server) allowsAhead(settings queuestate.Settings) bool {
+	// An older member could become the leader, and would not make Pause wait.
+	return settings.MaxAttempts != 1 &&
+		duration(settings.Visibility) >= minAheadVisibility &&
+		s.env.Meta.ClusterVersion() >= since.JobsAhead
+}
+
+// fitAhead returns the first candidates that fit a request for limit jobs, and for some more ahead. A retry is not
+// part of a pair, so it also takes the place of a job ahead.
+func fitAhead(candidates []queuestate.Candidate, limit, ahead int) []queuestate.Candidate {
+	places := limit + ahead
+	for i, c := range candidates {
+		places--
+		if c.Retry {
+			places--
+		}
+		if places < 0 {
+			return candidates[:min(max(i, limit), len(candidates))]
+		}
+	}
+	return candidates
+}
+
+// awaitAhead returns once no worker can start a job that it has leased ahead from a paused queue of this
+// partition. The partition had stored the pause by a monotonic time.
+//
+// The state does not tell those jobs from running ones, so it waits while a paused queue has any leases.
+func (s *server) awaitAhead(ctx context.Context, paused time.Time) error {
+	hasLeases := func(q *queuestate.Queue) bool { return q.Paused && q.Counts(0).Leased > 0 }
+	for {
+		changed := s.leader.Changed()
+		var leased bool
+		s.view(func(st *queuestate.State) { leased = slices.ContainsFunc(st.Queues, hasLeases) })
+
+		left := aheadWindow - time.Since(paused)
+		if !leased || left <= 0 {
+			return nil
+		}
+		if err := clock.Sleep(ctx, left, changed); err != nil {
+			return raftlog.Retry(err)
+		}
+	}
+}
