@@ -158,7 +158,7 @@ type step struct {
 func (c *cluster) playEvents() {
 	var steps []step
 	for _, e := range c.events {
-		own := []step{{e.length * 9 / 10, c.noteProblems}}
+		own := []step{{e.length * 9 / 10, func() { c.noteProblems() }}}
 		if e.kind == shutdown {
 			for _, machine := range c.machinesOf(e) {
 				own = append(own, c.stopSteps(e, machine)...)
