@@ -231,3 +231,30 @@ func TestASlowPartitionShedsNoCallsOfAHealthyOne(t *testing.T) {
 		})
 	}
 }
+
+func TestANewProducerDoesNotWaitForTheDiskOfAFollower(t *testing.T) {
+	for _, name := range []string{"", "named"} {
+		virtual.Test(t, func(t *testing.T) {
+			c := start(t, member, 1, smallestMemory)
+			follower := 0
+			for follower == c.MetadataLeader() || follower == c.Leader(orders, 0) {
+				follower++
+			}
+
+			const stall = 3 * time.Second
+			stalled := c.Node(follower).Name()
+			c.limit(fastDisks)
+			defer c.limit(bottleneck{})
+			c.delaySyncs(func(member string) time.Duration {
+				if member == stalled {
+					return stall
+				}
+				return time.Millisecond
+			})
+
+			began := time.Now()
+			c.loadOn(c.producer(c.Node(follower), stele.ProducerConfig{Name: name}), orders, 0)
+			require.Less(t, time.Since(began), stall/10)
+		})
+	}
+}
