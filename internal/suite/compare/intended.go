@@ -22,9 +22,9 @@ var intended = []change{{
 }, {
 	releases: []string{"99c75702", "7e73f899"},
 	scenario: "^seed 1: ",
-	figures:  "produce-async/during/p95-ms",
-	reason: "A restarted member serves within milliseconds instead of seconds, so it takes calls before catching up stalls its slow disk. " +
-		"On both builds that disk stalls, and the member's own calls wait meanwhile.",
+	figures:  "produce-async/during/p95-ms|produce-rarely/during/success",
+	reason: "A restarted member writes while its disk stalls, so the leaders get whole bursts, as in the calm phases. Those exceed " +
+		"the page that the simulated disks write for free. On the releases that member's calls wait or fail, and the rest fit.",
 }}
 
 // splitIntended separates the regressions from the figures that a listed change explains.
