@@ -10,6 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/engine/batch"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/record"
 )
 
 // AdoptConfig identifies a directory without an incarnation marker on a stopped node, and the
@@ -103,7 +104,7 @@ func checkIncarnation(f *storage.FrameView, inc storage.Incarnation) (checked bo
 	}
 
 	wantsData := f.Verdict == storage.VerdictData || f.Verdict == storage.VerdictDuplicate
-	wrongKind := (b.Kind() == KindData) != wantsData
+	wrongKind := (b.Kind() == record.KindData) != wantsData
 	wrongCount := f.Verdict == storage.VerdictData && b.Count() != f.Count
 	switch {
 	case len(rest) > 0 || wrongKind || wrongCount:

@@ -1,35 +1,10 @@
 package topic
 
 import (
-	"time"
-
 	"github.com/stelelog/stele/internal/engine/batch"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/record"
 )
-
-// Kind is the type of a batch. The values are stored on disk.
-type Kind = record.Kind
-
-const (
-	// KindData carries records.
-	KindData = record.KindData
-	// KindSeal closes a partition permanently.
-	KindSeal = record.KindSeal
-	// KindLogStart removes the segments below an offset.
-	KindLogStart = record.KindLogStart
-	// KindRetire closes a partition for a soft deletion, and KindRestore reopens it.
-	KindRetire  = record.KindRetire
-	KindRestore = record.KindRestore
-	// KindExpire stops the records below an offset from being served.
-	KindExpire = record.KindExpire
-	// KindRewind sets back an append time that is in the future.
-	KindRewind = record.KindRewind
-)
-
-// MaxBatchSize is the size limit of a batch in bytes: a record of MaxRecordSize plus 120. A
-// batch that was relayed or compacted may be up to 512 bytes larger.
-const MaxBatchSize = batch.MaxSize
 
 // ReadBatch validates the first batch in data, and returns it and the remaining bytes. Errors
 // match ErrCorruptBatch.
@@ -50,7 +25,7 @@ func (b Batch) Bytes() []byte { return batch.Batch(b).Bytes() }
 func (b Batch) BaseOffset() storage.Offset { return batch.Batch(b).BaseOffset() }
 
 // Kind returns the type of the batch.
-func (b Batch) Kind() Kind { return batch.Batch(b).Kind() }
+func (b Batch) Kind() record.Kind { return batch.Batch(b).Kind() }
 
 // Codec returns the compression of the records.
 func (b Batch) Codec() Codec { return batch.Batch(b).Codec() }
@@ -70,41 +45,12 @@ func (b Batch) MaxTimestamp() int64 { return batch.Batch(b).MaxTimestamp() }
 // Incarnation returns the ID of the topic incarnation that the batch belongs to.
 func (b Batch) Incarnation() storage.Incarnation { return batch.Batch(b).Incarnation() }
 
-// LogStart returns the new start of the log. The batch must be of KindLogStart.
+// LogStart returns the new start of the log. The batch must be of record.KindLogStart.
 func (b Batch) LogStart() storage.LogStart { return batch.Batch(b).LogStart() }
 
-// Deletion returns the number of the soft deletion. The batch must be of KindRetire or
-// KindRestore.
+// Deletion returns the number of the soft deletion. The batch must be of record.KindRetire or
+// record.KindRestore.
 func (b Batch) Deletion() uint64 { return batch.Batch(b).Deletion() }
-
-// BatchInfo holds the header fields for BatchBuilder.Build.
-type BatchInfo struct {
-	Incarnation storage.Incarnation
-	Producer    ProducerBatch // zero if anonymous
-	Codec       Codec
-}
-
-// A BatchBuilder encodes records into a batch. It reuses its buffers, and allocates once per
-// batch. Call Reset first. It is not safe for concurrent use.
-type BatchBuilder batch.Builder
-
-// Reset begins a batch with the given append time.
-func (b *BatchBuilder) Reset(now time.Time) { (*batch.Builder)(b).Reset(now) }
-
-// Count returns the number of records appended since Reset.
-func (b *BatchBuilder) Count() int { return (*batch.Builder)(b).Count() }
-
-// Size returns the encoded size of the records appended since Reset, in bytes.
-func (b *BatchBuilder) Size() int { return (*batch.Builder)(b).Size() }
-
-// Append encodes a record without retaining it. It does not check size limits; see Fitting.
-func (b *BatchBuilder) Append(r *Record) { (*batch.Builder)(b).Append(r) }
-
-// Build returns the encoded batch in a new slice, or nil if there are no records. The builder
-// can be reused after Reset.
-func (b *BatchBuilder) Build(info BatchInfo) []byte {
-	return (*batch.Builder)(b).Build(batch.Info(info))
-}
 
 // BatchRecords iterates over the records of a batch. A record's headers are valid until the
 // next call of Next or Reset. Its key and value alias the batch if that is uncompressed, and

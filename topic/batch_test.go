@@ -21,6 +21,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/record"
 )
 
 var rewrite = flag.Bool("rewrite", false, "write the golden files anew")
@@ -76,7 +77,7 @@ func drawRecord(t *rapid.T) topic.Record {
 func TestBatchRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		records := rapid.SliceOfN(rapid.Custom(drawRecord), 1, 40).Draw(t, "records")
-		info := topic.BatchInfo{
+		info := batch.Info{
 			Incarnation: someIncarnation,
 			Codec:       rapid.SampledFrom([]topic.Codec{topic.CodecNone, topic.CodecS2, topic.CodecZstd}).Draw(t, "codec"),
 			Producer: topic.ProducerBatch{
@@ -91,7 +92,7 @@ func TestBatchRoundTrip(t *testing.T) {
 		require.Equal(t, "more", string(rest))
 		require.Equal(t, info.Incarnation, b.Incarnation())
 		require.Equal(t, info.Producer, b.Producer())
-		require.Equal(t, topic.KindData, b.Kind())
+		require.Equal(t, record.KindData, b.Kind())
 		require.Equal(t, uint32(len(records)), b.Count())
 		require.Equal(t, someTime.UnixMilli(), b.Stamp())
 
@@ -117,7 +118,7 @@ func TestBatchRoundTrip(t *testing.T) {
 }
 
 func TestBatchOffsets(t *testing.T) {
-	data := rig.Encode(topic.BatchInfo{}, someTime, make([]topic.Record, 300)...)
+	data := rig.Encode(batch.Info{}, someTime, make([]topic.Record, 300)...)
 	b, _, err := topic.ReadBatch(data)
 	require.NoError(t, err)
 	batch.Batch(b).SetBaseOffset(77)
@@ -141,7 +142,7 @@ func goldenRecords() []topic.Record {
 }
 
 func TestBatchGolden(t *testing.T) {
-	info := topic.BatchInfo{Incarnation: someIncarnation, Producer: topic.ProducerBatch{ID: 0x0102030405060708, Epoch: 9, First: 10}}
+	info := batch.Info{Incarnation: someIncarnation, Producer: topic.ProducerBatch{ID: 0x0102030405060708, Epoch: 9, First: 10}}
 	for _, codec := range []topic.Codec{topic.CodecNone, topic.CodecS2, topic.CodecZstd} {
 		t.Run(codec.String(), func(t *testing.T) {
 			info.Codec = codec
@@ -169,9 +170,9 @@ func TestBatchGolden(t *testing.T) {
 	t.Run("log start", func(t *testing.T) {
 		data := batch.NewLogStart(someIncarnation, storage.LogStart{Index: 300, Term: 7, Offset: 4_000_000_000}, someTime)
 		require.Equal(t, golden(t, "logstart-v1.golden", data), data)
-		require.Equal(t, topic.KindLogStart, batch.Of(data).Kind())
+		require.Equal(t, record.KindLogStart, batch.Of(data).Kind())
 	})
-	for kind, name := range map[topic.Kind]string{topic.KindRetire: "retire", topic.KindRestore: "restore"} {
+	for kind, name := range map[record.Kind]string{record.KindRetire: "retire", record.KindRestore: "restore"} {
 		t.Run(name, func(t *testing.T) {
 			data := batch.NewClosing(kind, someIncarnation, 1<<48+3, someTime)
 			require.Equal(t, golden(t, name+"-v1.golden", data), data)
@@ -220,11 +221,11 @@ func TestReadBatchRefuses(t *testing.T) {
 		"records size":            {put32(36, 10), true},
 		"records size over limit": {put32(36, topic.MaxRecordSize+1<<10), true},
 		"sequence overflow":       {func(b []byte) { binary.LittleEndian.PutUint64(b[40:], 1<<63-1) }, true},
-		"a seal with records":     {func(b []byte) { b[17] = byte(topic.KindSeal) }, true},
+		"a seal with records":     {func(b []byte) { b[17] = byte(record.KindSeal) }, true},
 	}
 	for name, test := range tests {
 		t.Run(name, func(t *testing.T) {
-			data := rig.Encode(topic.BatchInfo{}, someTime, goldenRecords()...)
+			data := rig.Encode(batch.Info{}, someTime, goldenRecords()...)
 			b, _, err := topic.ReadBatch(data)
 			require.NoError(t, err)
 			test.change(data)
@@ -248,14 +249,14 @@ func TestEncodingAllocatesOnlyTheBatch(t *testing.T) {
 		records[i] = topic.Record{Key: []byte("key"), Value: []byte(strings.Repeat("v", 100)), Headers: []topic.Header{{Key: "trace", Value: []byte("1")}}}
 	}
 	for _, codec := range []topic.Codec{topic.CodecNone, topic.CodecS2, topic.CodecZstd} {
-		var b topic.BatchBuilder
+		var b batch.Builder
 		var it topic.BatchRecords
 		round := func() {
 			b.Reset(someTime)
 			for i := range records {
 				b.Append(&records[i])
 			}
-			batch, _, err := topic.ReadBatch(b.Build(topic.BatchInfo{Codec: codec}))
+			batch, _, err := topic.ReadBatch(b.Build(batch.Info{Codec: codec}))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -314,8 +315,8 @@ func TestLargestRecordTravels(t *testing.T) {
 	for _, codec := range []topic.Codec{topic.CodecNone, topic.CodecS2, topic.CodecZstd} {
 		r := topic.Record{Key: make([]byte, 1<<20), Value: make([]byte, 15<<20-2*12-5), Headers: []topic.Header{{Key: "hdr"}, {Value: []byte("ab")}}}
 		require.Equal(t, topic.MaxRecordSize, r.Size())
-		data := rig.Encode(topic.BatchInfo{Codec: codec}, someTime, r)
-		require.LessOrEqual(t, len(data), topic.MaxBatchSize)
+		data := rig.Encode(batch.Info{Codec: codec}, someTime, r)
+		require.LessOrEqual(t, len(data), batch.MaxSize)
 		b, _, err := topic.ReadBatch(data)
 		require.NoError(t, err)
 		got, err := decode(b)
@@ -328,7 +329,7 @@ func TestLargestRecordTravels(t *testing.T) {
 //
 // Property: S11
 func TestHeadersAreBounded(t *testing.T) {
-	data := rig.Encode(topic.BatchInfo{}, someTime, topic.Record{Value: make([]byte, 300)})
+	data := rig.Encode(batch.Info{}, someTime, topic.Record{Value: make([]byte, 300)})
 	at := bytes.Index(data[80:], []byte{0xad, 0x02}) + 80 // the value's length, which becomes 0
 	copy(data[at:], []byte{0x81, 0x00, 0xff, 0xff, 0xff, 0x7f})
 	fixChecksum(data)
@@ -362,19 +363,19 @@ func addMutations(f *testing.F, data []byte) {
 // Property: S11
 func FuzzBatch(f *testing.F) {
 	for _, codec := range []topic.Codec{topic.CodecNone, topic.CodecS2, topic.CodecZstd} {
-		addMutations(f, rig.Encode(topic.BatchInfo{Codec: codec}, someTime, goldenRecords()...))
-		f.Add(rig.Encode(topic.BatchInfo{Codec: codec}, someTime, make([]topic.Record, 100)...))
+		addMutations(f, rig.Encode(batch.Info{Codec: codec}, someTime, goldenRecords()...))
+		f.Add(rig.Encode(batch.Info{Codec: codec}, someTime, make([]topic.Record, 100)...))
 	}
 	f.Add(batch.NewSeal(someIncarnation, someTime))
 	addMutations(f, batch.NewExpire(someIncarnation, 9, true, someTime))
 	addMutations(f, batch.NewRewind(someIncarnation, true, someTime))
 	addMutations(f, batch.NewLogStart(someIncarnation, storage.LogStart{Index: 300, Term: 7, Offset: 9}, someTime))
-	addMutations(f, batch.NewClosing(topic.KindRetire, someIncarnation, 3, someTime))
-	addMutations(f, batch.NewClosing(topic.KindRestore, someIncarnation, 3, someTime))
+	addMutations(f, batch.NewClosing(record.KindRetire, someIncarnation, 3, someTime))
+	addMutations(f, batch.NewClosing(record.KindRestore, someIncarnation, 3, someTime))
 	f.Add([]byte{})
 	f.Fuzz(func(t *testing.T, data []byte) {
 		data = bytes.Clone(data)
-		if len(data) >= 80 && len(data) <= topic.MaxBatchSize { // let mutations past length and checksum
+		if len(data) >= 80 && len(data) <= batch.MaxSize { // let mutations past length and checksum
 			binary.LittleEndian.PutUint32(data[8:], uint32(len(data)))
 			fixChecksum(data)
 		}
@@ -384,7 +385,7 @@ func FuzzBatch(f *testing.F) {
 			return
 		}
 		require.Empty(t, rest)
-		if b.Kind() == topic.KindLogStart { // must have no other effect
+		if b.Kind() == record.KindLogStart { // must have no other effect
 			start := b.LogStart()
 			again := batch.NewLogStart(b.Incarnation(), start, time.UnixMilli(b.Stamp()))
 			state := partition.NewState(b.Incarnation())
@@ -394,14 +395,14 @@ func FuzzBatch(f *testing.F) {
 			require.Equal(t, start.Index < 300 && start.Offset == 0, got.Verdict == storage.VerdictControl)
 			return
 		}
-		if b.Kind() == topic.KindRetire || b.Kind() == topic.KindRestore { // likewise
+		if b.Kind() == record.KindRetire || b.Kind() == record.KindRestore { // likewise
 			again := batch.NewClosing(b.Kind(), b.Incarnation(), b.Deletion(), time.UnixMilli(b.Stamp()))
 			one, two := partition.NewState(b.Incarnation()), partition.NewState(b.Incarnation())
 			require.Equal(t, one.Apply(3, storage.EntryNormal, data), two.Apply(3, storage.EntryNormal, again))
 			require.Equal(t, one.AppendSnapshot(nil), two.AppendSnapshot(nil))
 			return
 		}
-		if b.Kind() == topic.KindSeal {
+		if b.Kind() == record.KindSeal {
 			return
 		}
 		var it topic.BatchRecords
@@ -413,7 +414,7 @@ func FuzzBatch(f *testing.F) {
 			require.Less(t, it.Offset(), storage.Offset(b.Count()))
 			size += len(it.Record().Key) + len(it.Record().Value)
 		}
-		require.LessOrEqual(t, size, topic.MaxBatchSize)
+		require.LessOrEqual(t, size, batch.MaxSize)
 		if it.Err() != nil {
 			require.ErrorIs(t, it.Err(), topic.ErrCorruptBatch)
 		}
@@ -430,14 +431,14 @@ func BenchmarkEncode(b *testing.B) {
 	for _, codec := range []topic.Codec{topic.CodecNone, topic.CodecS2, topic.CodecZstd} {
 		b.Run(codec.String(), func(b *testing.B) {
 			r := benchmarkRecord()
-			var builder topic.BatchBuilder
+			var builder batch.Builder
 			b.ReportAllocs()
 			b.SetBytes(int64(r.Size()))
 			builder.Reset(someTime)
 			for b.Loop() {
 				builder.Append(&r)
 				if builder.Size() > topic.TargetBatchSize-1024 {
-					builder.Build(topic.BatchInfo{Codec: codec})
+					builder.Build(batch.Info{Codec: codec})
 					builder.Reset(someTime)
 				}
 			}
@@ -453,7 +454,7 @@ func BenchmarkDecode(b *testing.B) {
 			for i := range records {
 				records[i] = r
 			}
-			data := rig.Encode(topic.BatchInfo{Codec: codec}, someTime, records...)
+			data := rig.Encode(batch.Info{Codec: codec}, someTime, records...)
 			var it topic.BatchRecords
 			b.ReportAllocs()
 			b.SetBytes(int64(r.Size()))

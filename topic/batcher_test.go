@@ -245,17 +245,17 @@ func TestAppendBatch(t *testing.T) {
 		h history
 		a acks
 	)
-	build := func(info topic.BatchInfo, n, size int) []byte {
+	build := func(info batch.Info, n, size int) []byte {
 		info.Incarnation = someIncarnation
 		return rig.Encode(info, someTime, values(n, size)...)
 	}
 	own := topic.ProducerBatch{ID: 9, Epoch: 1}
 	for _, data := range [][]byte{
-		build(topic.BatchInfo{}, 2, 10),                       // proposed at once
-		build(topic.BatchInfo{Codec: topic.CodecS2}, 3, 1000), // waits, and is joined by
-		build(topic.BatchInfo{}, 4, 10),
-		build(topic.BatchInfo{}, 1, 200<<10), // proposed unchanged
-		build(topic.BatchInfo{Producer: own}, 5, 10),
+		build(batch.Info{}, 2, 10),                       // proposed at once
+		build(batch.Info{Codec: topic.CodecS2}, 3, 1000), // waits, and is joined by
+		build(batch.Info{}, 4, 10),
+		build(batch.Info{}, 1, 200<<10), // proposed unchanged
+		build(batch.Info{Producer: own}, 5, 10),
 	} {
 		require.NoError(t, r.partition.AppendBatch(data, a.done))
 	}
@@ -273,14 +273,14 @@ func TestAppendBatch(t *testing.T) {
 		require.Equal(t, someTime, rec.Timestamp)
 	}
 
-	foreign := rig.Encode(topic.BatchInfo{Incarnation: otherIncarnation}, someTime, values(1, 1)...)
+	foreign := rig.Encode(batch.Info{Incarnation: otherIncarnation}, someTime, values(1, 1)...)
 	require.ErrorIs(t, r.partition.AppendBatch(foreign, a.done), topic.ErrTopicIncarnationMismatch)
 	for _, bad := range [][]byte{
 		nil,
-		append(build(topic.BatchInfo{}, 1, 1), build(topic.BatchInfo{}, 1, 1)...),
+		append(build(batch.Info{}, 1, 1), build(batch.Info{}, 1, 1)...),
 		batch.NewSeal(someIncarnation, someTime),
-		miscounted(build(topic.BatchInfo{}, 3, 10), 2),
-		miscounted(build(topic.BatchInfo{}, 3, 10), 4),
+		miscounted(build(batch.Info{}, 3, 10), 2),
+		miscounted(build(batch.Info{}, 3, 10), 4),
 	} {
 		require.ErrorIs(t, r.partition.AppendBatch(bad, a.done), topic.ErrCorruptBatch)
 	}
@@ -351,7 +351,7 @@ func BenchmarkAppend(b *testing.B) {
 func TestTimelineRewindHoldsBackLaterBatches(t *testing.T) {
 	r := open(t, topic.PartitionConfig{})
 	var h history
-	future := rig.Encode(topic.BatchInfo{Incarnation: someIncarnation}, time.Now().Add(year), rig.Record("future"))
+	future := rig.Encode(batch.Info{Incarnation: someIncarnation}, time.Now().Add(year), rig.Record("future"))
 	_, err := r.apply([]raftlog.Entry{h.commit(storage.EntryNormal, future)})
 	require.NoError(t, err)
 	require.NoError(t, r.partition.Enqueue(batch.NewRewind(someIncarnation, false, time.Now())))

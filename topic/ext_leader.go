@@ -16,6 +16,7 @@ import (
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/record"
 )
 
 const (
@@ -290,7 +291,7 @@ func (l *extLeader) Append(ctx context.Context, encoded, span []byte) error {
 	if err != nil {
 		return err
 	}
-	if b.Kind() != KindData || b.HasClauses() || b.Producer().ID != 0 {
+	if b.Kind() != record.KindData || b.HasClauses() || b.Producer().ID != 0 {
 		return batch.Corrupt("a relayed batch must hold plain records without a producer")
 	}
 

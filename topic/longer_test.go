@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/engine/batch"
 	"github.com/stelelog/stele/internal/engine/rig"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
@@ -60,13 +61,13 @@ func TestALongerCopyIsHeld(t *testing.T) {
 			}
 			last := st.Log.LastIndex + storage.Index(len(st.Tail))
 			f := storage.Frame{Kind: storage.FrameAppend, Group: st.Group, Replica: old, Hard: st.Hard}
-			var b topic.BatchBuilder
+			var b batch.Builder
 			for i := range storage.Index(100) {
 				b.Reset(time.Now())
 				lost = append(lost, fmt.Sprint("lost ", i))
 				r := rig.Record(lost[i])
 				b.Append(&r)
-				batch := b.Build(topic.BatchInfo{Incarnation: made.Incarnation})
+				batch := b.Build(batch.Info{Incarnation: made.Incarnation})
 				f.Entries = append(f.Entries, storage.Entry{Index: last + 1 + i, Term: st.Hard.Term, Data: batch})
 			}
 			f.Hard.Commit = last + 100

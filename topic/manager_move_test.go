@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/engine/batch"
 	"github.com/stelelog/stele/internal/engine/rig"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
@@ -63,7 +64,7 @@ func TestAReplicaMoves(t *testing.T) {
 				}
 				// This batch is resent later, to check that the copy deduplicates it.
 				batch := func() []byte {
-					info := topic.BatchInfo{Incarnation: top.Incarnation, Producer: topic.ProducerBatch{ID: 77, First: 0}}
+					info := batch.Info{Incarnation: top.Incarnation, Producer: topic.ProducerBatch{ID: 77, First: 0}}
 					return rig.Encode(info, time.Now(), rig.Record("once"))
 				}
 				send := func(n *rig.Node) (storage.Offset, error) {

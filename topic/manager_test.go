@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/engine/batch"
 	"github.com/stelelog/stele/internal/engine/rig"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/virtual"
@@ -113,7 +114,7 @@ func TestALeaderThatMissesTheDeletionTakesNoRecords(t *testing.T) {
 		deaf := c.Leader("orders", 0)
 		others := slices.DeleteFunc(c.Running(), func(n *rig.Node) bool { return n == deaf })
 		produce := func() error {
-			batch := rig.Encode(topic.BatchInfo{Incarnation: orders.Incarnation}, time.Now(), rig.Record("x"))
+			batch := rig.Encode(batch.Info{Incarnation: orders.Incarnation}, time.Now(), rig.Record("x"))
 			response, err := deaf.Topics.HandleCall(t.Context(), others[0].ID, "topic.produce", topic.EncodeProduce(orders.Incarnation, 0, batch))
 			require.NoError(t, err)
 			_, err = topic.DecodeProduced(response)

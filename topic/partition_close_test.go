@@ -5,6 +5,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/engine/batch"
 	"github.com/stelelog/stele/internal/engine/rig"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
@@ -17,7 +18,7 @@ func TestClosingFailsNoGroup(t *testing.T) {
 		r := open(t, topic.PartitionConfig{})
 		r.partition.Close()
 		var h history
-		h.commit(storage.EntryNormal, rig.Encode(topic.BatchInfo{Incarnation: someIncarnation}, someTime, rig.Record("x")))
+		h.commit(storage.EntryNormal, rig.Encode(batch.Info{Incarnation: someIncarnation}, someTime, rig.Record("x")))
 		_, err := r.apply(h.after(1))
 		require.NoError(t, err)
 	}

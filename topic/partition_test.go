@@ -32,7 +32,7 @@ func randomEntries(rng *rand.Rand, h *history) {
 	var sent [][]byte
 	for i := range 80 {
 		now = now.Add(time.Duration(rng.Int64N(int64(2 * time.Hour))))
-		info := topic.BatchInfo{Incarnation: someIncarnation, Codec: topic.Codec(rng.IntN(3))}
+		info := batch.Info{Incarnation: someIncarnation, Codec: topic.Codec(rng.IntN(3))}
 		records := make([]topic.Record, 1+rng.IntN(4))
 		for j := range records {
 			records[j].Value = fmt.Appendf(nil, "%d.%d", i, j)
@@ -132,8 +132,8 @@ func TestRefusedAtApply(t *testing.T) {
 	r := open(t, topic.PartitionConfig{})
 	var h history
 	now := someTime
-	good := rig.Encode(topic.BatchInfo{Incarnation: someIncarnation}, now, topic.Record{Value: []byte("v")})
-	stale := rig.Encode(topic.BatchInfo{Incarnation: otherIncarnation}, now, topic.Record{Value: []byte("v")})
+	good := rig.Encode(batch.Info{Incarnation: someIncarnation}, now, topic.Record{Value: []byte("v")})
+	stale := rig.Encode(batch.Info{Incarnation: otherIncarnation}, now, topic.Record{Value: []byte("v")})
 	two := append(bytes.Clone(good), good...)
 	send := func(data []byte) raftlog.Result {
 		results, err := r.apply([]raftlog.Entry{h.commit(storage.EntryNormal, data)})
@@ -159,7 +159,7 @@ func TestRefusedAtApply(t *testing.T) {
 	require.Equal(t, r.log.Position().LastIndex, r.restart(t))
 	refused(good, topic.ErrSealed, raftlog.OutcomeRefused)
 	require.Equal(t, storage.VerdictControl, send(batch.NewSeal(someIncarnation, now)).Verdict, "sealing again is harmless")
-	filler := rig.Encode(topic.BatchInfo{Incarnation: someIncarnation}, now, topic.Record{Value: make([]byte, 5<<20)})
+	filler := rig.Encode(batch.Info{Incarnation: someIncarnation}, now, topic.Record{Value: make([]byte, 5<<20)})
 	refused(filler, topic.ErrSealed, raftlog.OutcomeRefused)
 	r.checkpoint(t)
 	require.Equal(t, r.state.Log.LastIndex, r.state.Log.AuxIndex)
@@ -176,7 +176,7 @@ func TestReopenReadsBounded(t *testing.T) {
 		r := open(t, topic.PartitionConfig{})
 		var h history
 		for range batches {
-			data := rig.Encode(topic.BatchInfo{Incarnation: someIncarnation}, someTime, topic.Record{Value: make([]byte, 1<<20)})
+			data := rig.Encode(batch.Info{Incarnation: someIncarnation}, someTime, topic.Record{Value: make([]byte, 1<<20)})
 			_, err := r.apply([]raftlog.Entry{h.commit(storage.EntryNormal, data)})
 			require.NoError(t, err)
 		}
@@ -190,7 +190,7 @@ func TestReopenReadsBounded(t *testing.T) {
 		_, err = r.partition.HighWatermark()
 		require.NoError(t, err)
 		opened = bytesRead() - before
-		data := rig.Encode(topic.BatchInfo{Incarnation: someIncarnation}, someTime, topic.Record{Value: []byte("v")})
+		data := rig.Encode(batch.Info{Incarnation: someIncarnation}, someTime, topic.Record{Value: []byte("v")})
 		results, err := r.apply([]raftlog.Entry{h.commit(storage.EntryNormal, data)})
 		require.NoError(t, err)
 		require.Equal(t, storage.Offset(batches), results[0].BaseOffset)
@@ -214,7 +214,7 @@ func TestFetch(t *testing.T) {
 			records = append(records, topic.Record{Value: fmt.Append(nil, i*10+j)})
 		}
 		_, err := r.apply([]raftlog.Entry{
-			h.commit(storage.EntryNormal, rig.Encode(topic.BatchInfo{Incarnation: someIncarnation}, someTime, records...)),
+			h.commit(storage.EntryNormal, rig.Encode(batch.Info{Incarnation: someIncarnation}, someTime, records...)),
 			h.commit(storage.EntryNormal, nil),
 			h.commit(storage.EntryNormal, []byte("refused")),
 		})
@@ -262,7 +262,7 @@ func TestFetchStopsAtTheWatermark(t *testing.T) {
 	r := open(t, topic.PartitionConfig{})
 	var h history
 	next := func() []raftlog.Entry {
-		data := rig.Encode(topic.BatchInfo{Incarnation: someIncarnation}, someTime, make([]topic.Record, 10)...)
+		data := rig.Encode(batch.Info{Incarnation: someIncarnation}, someTime, make([]topic.Record, 10)...)
 		return []raftlog.Entry{h.commit(storage.EntryNormal, data)}
 	}
 	_, err := r.apply(next())
@@ -299,7 +299,7 @@ func TestFetchStopsAtTheWatermark(t *testing.T) {
 func TestFetchOfDamage(t *testing.T) {
 	r := open(t, topic.PartitionConfig{})
 	var h history
-	data := rig.Encode(topic.BatchInfo{Incarnation: someIncarnation}, someTime, topic.Record{Value: make([]byte, 1000)})
+	data := rig.Encode(batch.Info{Incarnation: someIncarnation}, someTime, topic.Record{Value: make([]byte, 1000)})
 	_, err := r.apply([]raftlog.Entry{h.commit(storage.EntryNormal, data)})
 	require.NoError(t, err)
 	names, err := r.fs.List("/node/" + r.state.Dir)
@@ -329,7 +329,7 @@ func TestPartitionConfig(t *testing.T) {
 func TestClosedBeforeBound(t *testing.T) {
 	p, err := topic.NewPartition(topic.PartitionConfig{Incarnation: someIncarnation})
 	require.NoError(t, err)
-	data := rig.Encode(topic.BatchInfo{Incarnation: someIncarnation}, someTime, topic.Record{})
+	data := rig.Encode(batch.Info{Incarnation: someIncarnation}, someTime, topic.Record{})
 	applied := make(chan error)
 	go func() {
 		applied <- p.Apply([]raftlog.Entry{{Index: 2, Data: data}}, make([]raftlog.Result, 1))

@@ -13,6 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/engine/wire"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/record"
 )
 
 // QuarantineSource names a log in quarantine.
@@ -213,7 +214,7 @@ func (r *QuarantineReader) batchOf(f *storage.FrameView) (batch.Batch, error) {
 	switch {
 	case err != nil:
 		return b, err
-	case len(rest) > 0 || b.Kind() != KindData || b.Count() != f.Count:
+	case len(rest) > 0 || b.Kind() != record.KindData || b.Count() != f.Count:
 		return b, batch.Corrupt("frame has %d records of kind %d and %d trailing bytes, but declares %d records",
 			b.Count(), b.Kind(), len(rest), f.Count)
 	case !r.of.IsZero() && r.of != b.Incarnation():

@@ -13,6 +13,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/engine/batch"
 	"github.com/stelelog/stele/internal/engine/rig"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/virtual"
@@ -52,12 +53,12 @@ func leave(n *rig.Node, name string, inc storage.Incarnation, logs ...leftover) 
 			index, next = index+1, next+storage.Offset(count)
 		}
 		for i, records := range l.batches {
-			data := rig.Encode(topic.BatchInfo{Incarnation: inc, Codec: topic.Codec(i % 3)}, someTime, records...)
+			data := rig.Encode(batch.Info{Incarnation: inc, Codec: topic.Codec(i % 3)}, someTime, records...)
 			add(storage.VerdictEmpty, storage.EntryNormal, nil, 0)
 			add(storage.VerdictData, storage.EntryNormal, data, uint32(len(records)))
 			add(storage.VerdictDuplicate, storage.EntryNormal, data, 0)
 			add(storage.VerdictConfig, storage.EntryConfChangeV2, []byte("x"), 0)
-			add(storage.VerdictRefused, storage.EntryNormal, rig.Encode(topic.BatchInfo{Incarnation: storage.Incarnation{1}}, someTime, rig.Record("refused")), 0)
+			add(storage.VerdictRefused, storage.EntryNormal, rig.Encode(batch.Info{Incarnation: storage.Incarnation{1}}, someTime, rig.Record("refused")), 0)
 		}
 		require.NoError(t, log.Close())
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/engine/wire"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/record"
 )
 
 // SetRetention changes a topic's retention and returns the topic. On success the change is
@@ -141,7 +142,7 @@ func (p retained) Propose(ctx context.Context, entry []byte) {
 	kind := batch.Of(entry).Kind()
 
 	var err error
-	if kind == KindLogStart {
+	if kind == record.KindLogStart {
 		err = m.saveBoundaries(ctx, r)
 	}
 	if err == nil {
@@ -151,7 +152,7 @@ func (p retained) Propose(ctx context.Context, entry []byte) {
 	if err != nil && m.lifetime.Err() == nil {
 		r.Logger(m.cfg.Logger).Debug("retention entry failed and will be retried", zap.Error(err))
 	}
-	if err == nil && kind == KindRewind {
+	if err == nil && kind == record.KindRewind {
 		r.Logger(m.cfg.Logger).Warn("corrected append times that were in the future; check the clocks of the nodes")
 	}
 }

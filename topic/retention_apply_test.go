@@ -47,7 +47,7 @@ func TestReplicasRemoveTheSame(t *testing.T) {
 				}
 				entries := []raftlog.Entry{h.commit(e.Kind, e.Data)}
 				if rng.IntN(2) == 0 {
-					filler := rig.Encode(topic.BatchInfo{Incarnation: otherIncarnation}, someTime, topic.Record{Value: bytes.Repeat([]byte("."), 1+rng.IntN(8<<10))})
+					filler := rig.Encode(batch.Info{Incarnation: otherIncarnation}, someTime, topic.Record{Value: bytes.Repeat([]byte("."), 1+rng.IntN(8<<10))})
 					entries = append(entries, h.commit(storage.EntryNormal, filler))
 				}
 				if rng.IntN(8) == 0 {

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/engine/batch"
 	"github.com/stelelog/stele/internal/engine/rig"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
@@ -101,7 +102,7 @@ func TestRetentionByBytesUnderLoad(t *testing.T) {
 		require.NoError(t, err)
 		leader := c.Leader("orders", 0)
 		send := func(n *rig.Node) (storage.Offset, error) {
-			info := topic.BatchInfo{Incarnation: top.Incarnation, Producer: topic.ProducerBatch{ID: 77, First: 0}}
+			info := batch.Info{Incarnation: top.Incarnation, Producer: topic.ProducerBatch{ID: 77, First: 0}}
 			response, err := n.Topics.HandleCall(t.Context(), 99, "topic.produce", topic.EncodeProduce(top.Incarnation, 0, rig.Encode(info, time.Now(), rig.Record("once"))))
 			require.NoError(t, err)
 			return topic.DecodeProduced(response)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/engine/batch"
 	"github.com/stelelog/stele/internal/engine/rig"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
@@ -76,7 +77,7 @@ func TestRequestsForOthersAreDropped(t *testing.T) {
 				if method == "topic.time" || method == "topic.collect" || method == "topic.broker" || method == "topic.moves" || method == "topic.disk" || method == "topic.archive" || f.only != nil && !slices.Contains(f.only, method) {
 					continue // those name no partition
 				}
-				batch := rig.Encode(topic.BatchInfo{Incarnation: f.life}, someTime, rig.Record("strange"))
+				batch := rig.Encode(batch.Info{Incarnation: f.life}, someTime, rig.Record("strange"))
 				request, err := topic.ForeignRequest(method, f.life, f.partition, f.group, f.replica, batch)
 				require.NoError(t, err)
 				require.Error(t, ask(method, request), "%s: %s", what, method)

@@ -18,6 +18,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/record"
 )
 
 // Deletion with a grace period has these steps:
@@ -242,7 +243,7 @@ func (d *deleter) openActive(ctx context.Context, t metastore.Topic) error {
 		return nil // no recovery can have left a partition closed
 	}
 
-	if err := d.closeAll(ctx, &t, KindRestore, number); errors.Is(err, errSealedForever) {
+	if err := d.closeAll(ctx, &t, record.KindRestore, number); errors.Is(err, errSealedForever) {
 		return request.Explain(ctx, err, "undelete %q: it is not deleted, and its records can be read; copy what is needed", t.Name)
 	} else if err != nil {
 		err = request.Explain(ctx, err, "undelete %q: it is not deleted, but some of its partitions may be closed", t.Name)
@@ -299,7 +300,7 @@ func (d *deleter) finishRetire(ctx context.Context, t *metastore.Topic) error {
 	if t.State == metastore.TopicRetired {
 		return nil
 	}
-	if err := d.closeAll(ctx, t, KindRetire, t.Deletion.First); err != nil {
+	if err := d.closeAll(ctx, t, record.KindRetire, t.Deletion.First); err != nil {
 		return err
 	}
 	return d.cfg.Meta.SetTopicRetired(ctx, t.Incarnation, t.Deletion.First)
@@ -308,7 +309,7 @@ func (d *deleter) finishRetire(ctx context.Context, t *metastore.Topic) error {
 // finishRestore reopens all partitions of a restoring topic. Several nodes may run it
 // concurrently.
 func (d *deleter) finishRestore(ctx context.Context, t *metastore.Topic) error {
-	if err := d.closeAll(ctx, t, KindRestore, t.Deletion.Number); err != nil {
+	if err := d.closeAll(ctx, t, record.KindRestore, t.Deletion.Number); err != nil {
 		return err
 	}
 	return d.cfg.Meta.SetTopicRestored(ctx, t.Incarnation, t.Deletion.Number)
@@ -342,10 +343,10 @@ func (d *deleter) whySealed(ctx context.Context, i storage.Incarnation) error {
 // closeAll closes or reopens all partitions through their leaders. It retries until ctx ends,
 // the operation is superseded, or it meets a seal. Like seal, it skips partitions without
 // replicas.
-func (d *deleter) closeAll(ctx context.Context, t *metastore.Topic, kind Kind, number uint64) error {
+func (d *deleter) closeAll(ctx context.Context, t *metastore.Topic, kind record.Kind, number uint64) error {
 	body := encodeClose(kind, number)
 	attempt := d.m.callLeader
-	if kind == KindRetire {
+	if kind == record.KindRetire {
 		attempt = d.closeForDeletion
 	}
 
@@ -381,10 +382,10 @@ func (d *deleter) closeAll(ctx context.Context, t *metastore.Topic, kind Kind, n
 
 // superseded reports whether closing or reopening for a deletion can stop. why is nil if the
 // operation has completed. The topic's metadata, now, may be older than the operation.
-func superseded(kind Kind, number uint64, now *metastore.Topic) (over bool, why error) {
+func superseded(kind record.Kind, number uint64, now *metastore.Topic) (over bool, why error) {
 	s := now.State
 	n := now.Deletion.Number
-	if kind == KindRetire && isSoftDeleted(s) {
+	if kind == record.KindRetire && isSoftDeleted(s) {
 		n = now.Deletion.First
 	}
 
@@ -393,7 +394,7 @@ func superseded(kind Kind, number uint64, now *metastore.Topic) (over bool, why 
 		return true, errSuperseded
 	case n < number:
 		return false, nil
-	case kind == KindRestore:
+	case kind == record.KindRestore:
 		return s == metastore.TopicActive, nil
 	case s == metastore.TopicRestoring, s == metastore.TopicActive:
 		return true, errSuperseded
@@ -402,7 +403,7 @@ func superseded(kind Kind, number uint64, now *metastore.Topic) (over bool, why 
 }
 
 // close commits an entry that closes the partition for a soft deletion, or reopens it.
-func (r *replica) close(ctx context.Context, kind Kind, number uint64) error {
+func (r *replica) close(ctx context.Context, kind record.Kind, number uint64) error {
 	done := make(chan error, 1)
 	if err := r.part.SetClosing(kind, number, func(err error) { done <- err }); err != nil {
 		return err
@@ -421,15 +422,15 @@ func (d *deleter) serveClose(ctx context.Context, r *replica, _ byte, body []byt
 	return wire.ResponseHead(0), nil
 }
 
-func encodeClose(kind Kind, number uint64) []byte {
+func encodeClose(kind record.Kind, number uint64) []byte {
 	return binary.LittleEndian.AppendUint64([]byte{byte(kind)}, number)
 }
 
-func decodeClose(body []byte) (Kind, uint64, error) {
-	if len(body) != 9 || (Kind(body[0]) != KindRetire && Kind(body[0]) != KindRestore) {
+func decodeClose(body []byte) (record.Kind, uint64, error) {
+	if len(body) != 9 || (record.Kind(body[0]) != record.KindRetire && record.Kind(body[0]) != record.KindRestore) {
 		return 0, 0, wire.Malformed("close request of %d bytes", len(body))
 	}
-	return Kind(body[0]), binary.LittleEndian.Uint64(body[1:]), nil
+	return record.Kind(body[0]), binary.LittleEndian.Uint64(body[1:]), nil
 }
 
 // purgeRetired starts the final deletion of a topic whose grace period has ended, if this node

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/engine/batch"
 	"github.com/stelelog/stele/internal/engine/partition"
 	"github.com/stelelog/stele/internal/engine/request"
 	"github.com/stelelog/stele/internal/engine/rig"
@@ -24,6 +25,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/record"
 )
 
 // setClock is a clock that can be set.
@@ -47,7 +49,7 @@ func newUndeletes(t *testing.T, n int, seed uint64) (*rig.Cluster, map[raftlog.N
 
 // batchOf returns a batch of producer 77 with the given sequence.
 func batchOf(n *rig.Node, t *testing.T, top metastore.Topic, first int, value string) (storage.Offset, error) {
-	info := topic.BatchInfo{Incarnation: top.Incarnation, Producer: topic.ProducerBatch{ID: 77, First: topic.Sequence(first)}}
+	info := batch.Info{Incarnation: top.Incarnation, Producer: topic.ProducerBatch{ID: 77, First: topic.Sequence(first)}}
 	response, err := n.Topics.HandleCall(t.Context(), 99, "topic.produce", topic.EncodeProduce(top.Incarnation, 0, rig.Encode(info, time.Now(), rig.Record(value))))
 	require.NoError(t, err)
 	return topic.DecodeProduced(response)
@@ -513,7 +515,7 @@ func TestUndeleteWithoutAQuorum(t *testing.T) {
 		rig.Pass(20 * time.Second)
 		for part := range uint32(2) {
 			l := c.Leader(top.Name, part)
-			late, err := l.Topics.HandleCall(t.Context(), 99, "topic.close", topic.EncodeClose(top.Incarnation, part, topic.KindRetire, 1))
+			late, err := l.Topics.HandleCall(t.Context(), 99, "topic.close", topic.EncodeClose(top.Incarnation, part, record.KindRetire, 1))
 			require.NoError(t, err)
 			require.ErrorIs(t, topic.DecodeResponse(late), partition.ErrSuperseded)
 			_, err = rig.NewProducer(t, n, topic.ProducerConfig{}).ProduceTo(t.Context(), top.Name, part, rig.Record("new"))

@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/engine/request"
 	"github.com/stelelog/stele/internal/engine/wire"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/record"
 )
 
 // Wire formats, exported for tests.
@@ -60,7 +61,7 @@ func WireExamples(i storage.Incarnation) []WireExample {
 		{"clock", a.Append(nil, 0)},
 		{"sums_are", append(wire.ResponseHead(0), wire.EncodeSums([]storage.SegmentSum{{First: 2, Last: 9, Sum: [32]byte{1, 2}}, {First: 10, Last: 10}})...)},
 		{"clock_is", wire.EncodeClock(time.UnixMilli(1_700_000_000_000))},
-		{"close", append(a.Append(nil, 0), encodeClose(KindRestore, 300)...)},
+		{"close", append(a.Append(nil, 0), encodeClose(record.KindRestore, 300)...)},
 		{"time", address{}.Append(nil, 0)},
 	}
 }
@@ -92,7 +93,7 @@ func DecodeProduced(resp []byte) (storage.Offset, error) {
 }
 
 // EncodeClose encodes a retire or restore request.
-func EncodeClose(i storage.Incarnation, partition uint32, kind Kind, number uint64) []byte {
+func EncodeClose(i storage.Incarnation, partition uint32, kind record.Kind, number uint64) []byte {
 	return append(address{Incarnation: i, Partition: partition}.Append(nil, 0), encodeClose(kind, number)...)
 }
 
@@ -151,7 +152,7 @@ func ForeignRequest(method string, i storage.Incarnation, partition uint32, g st
 	case wire.MethodSince:
 		return wire.EncodeSince(a, 0), nil
 	case wire.MethodClose:
-		return EncodeClose(i, partition, KindRetire, 1), nil
+		return EncodeClose(i, partition, record.KindRetire, 1), nil
 	case wire.MethodTransfer:
 		return wire.EncodeTransfer(a, r), nil
 	case wire.MethodLeft:

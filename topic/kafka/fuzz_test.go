@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/engine/batch"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/topictest"
 )
@@ -63,16 +64,16 @@ func FuzzRequest(f *testing.F) {
 
 // FuzzRecords checks that a batch is refused or survives the conversions unchanged.
 func FuzzRecords(f *testing.F) {
-	batch := batchOf(stele.Record{Key: []byte{}, Headers: []stele.Header{{Key: "h"}}}, stele.Record{Value: []byte("value"), Timestamp: time.UnixMilli(5)})
-	f.Add(batch)
+	seed := batchOf(stele.Record{Key: []byte{}, Headers: []stele.Header{{Key: "h"}}}, stele.Record{Value: []byte("value"), Timestamp: time.UnixMilli(5)})
+	f.Add(seed)
 	for codec := codecGzip; codec <= codecZstd; codec++ {
-		f.Add(compressed(batch, codec))
+		f.Add(compressed(seed, codec))
 	}
 	var c converter
 	convert := func(data []byte) (native []byte, records []stele.Record, err error) {
 		b, err := parseBatch(data)
 		if err == nil {
-			native, err = c.toNative(b, topic.BatchInfo{}, time.UnixMilli(1), func(r *topic.Record) error {
+			native, err = c.toNative(b, batch.Info{}, time.UnixMilli(1), func(r *topic.Record) error {
 				records = append(records, stele.Record{Key: bytes.Clone(r.Key), Value: bytes.Clone(r.Value), Headers: make([]stele.Header, len(r.Headers))})
 				return nil
 			})

@@ -20,6 +20,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/engine/batch"
 	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/internal/engine/partition"
 	"github.com/stelelog/stele/internal/testkit/longtest"
@@ -85,11 +86,11 @@ func TestForgottenProducer(t *testing.T) {
 			require.NoError(t, err)
 			parts, err := awaitNode(f.ctx, f.Node(0))
 			require.NoError(t, err)
-			var b topic.BatchBuilder
+			var b batch.Builder
 			b.Reset(time.Now())
 			b.Append(&stele.Record{})
 			for i := range partition.MaxProducers {
-				other := b.Build(topic.BatchInfo{Incarnation: info.Incarnation, Producer: topic.ProducerBatch{ID: topic.ProducerID(1e6 + i)}})
+				other := b.Build(batch.Info{Incarnation: info.Incarnation, Producer: topic.ProducerBatch{ID: topic.ProducerID(1e6 + i)}})
 				require.NoError(t, parts.Topics.Internals().Append(f.ctx, ext.Partition{Incarnation: info.Incarnation}, other, func(stele.Offset, error) {}))
 			}
 		},

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/engine/admit"
+	"github.com/stelelog/stele/internal/engine/batch"
 	"github.com/stelelog/stele/topic"
 )
 
@@ -90,7 +91,7 @@ func (b recordBatch) storedCodec(compression string) topic.Codec {
 // A converter translates between Kafka and native batches, reusing its buffers.
 type converter struct {
 	decompressor
-	builder topic.BatchBuilder
+	builder batch.Builder
 	headers []topic.Header
 	walk    topic.BatchRecords
 	large   bool // its buffers are too large to keep
@@ -106,7 +107,7 @@ func (s *server) putConverter(c *converter) {
 
 // toNative converts a Kafka batch into one native batch, so that it is appended
 // atomically and recognized when it is repeated. check is called for each record.
-func (c *converter) toNative(b recordBatch, info topic.BatchInfo, at time.Time, check func(*topic.Record) error) ([]byte, error) {
+func (c *converter) toNative(b recordBatch, info batch.Info, at time.Time, check func(*topic.Record) error) ([]byte, error) {
 	const limit = topic.MaxRecordSize + recordFraming
 	records, err := c.decompress(b.codec(), b[batchHeader:], limit)
 	c.large = c.large || max(len(records), len(c.out)) > maxFetchBytes

@@ -25,7 +25,7 @@ type Broker interface {
 	// NextSequence returns the sequence number that follows a producer's last batch in the local
 	// replica, or 0 if the replica has no batch of that producer epoch.
 	NextSequence(p ext.Partition, producer uint64, epoch uint32) uint64
-	// Append starts to append a batch from topic.BatchBuilder to the local leader. Unless it fails,
+	// Append starts to append a batch from batch.Builder to the local leader. Unless it fails,
 	// it takes ownership of the batch and calls done once. done must not block. Successive calls
 	// are appended in order.
 	Append(ctx context.Context, p ext.Partition, batch []byte, done func(storage.Offset, error)) error

@@ -9,7 +9,8 @@ import (
 	"github.com/stelelog/stele/topic/record"
 )
 
-// A Builder encodes records into a batch; see topic.BatchBuilder.
+// A Builder encodes records into a batch. It reuses its buffers, and allocates once per
+// batch. Call Reset first. It is not safe for concurrent use.
 type Builder struct {
 	packer
 	records []byte

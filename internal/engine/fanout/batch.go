@@ -25,7 +25,7 @@ type batch struct {
 // An encoder holds the reusable buffers for building a batch.
 type encoder struct {
 	in  topic.BatchRecords
-	out topic.BatchBuilder
+	out entry.Builder
 }
 
 // read merges the parent's due batches from an offset. The first sets the codec, and is split only
@@ -57,9 +57,9 @@ func (s *sender) read(from, end storage.Offset, maxBytes int) (batch, error) {
 
 	e := s.encoders.Get().(*encoder)
 	e.out.Reset(time.Time{}) // the child stamps the batch
-	info := topic.BatchInfo{Incarnation: s.link.Child, Codec: source.Codec()}
+	info := entry.Info{Incarnation: s.link.Child, Codec: source.Codec()}
 	limit := min(int(s.describe(s.link.Parent).Config.MaxBatchBytes), maxBytes)
-	firstLimit := 2 * topic.MaxBatchSize
+	firstLimit := 2 * entry.MaxSize
 	if !entry.Of(source.Bytes()).Fits(s.env.Admit.Limit) {
 		firstLimit = maxBytes
 	}

@@ -8,11 +8,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/engine/batch"
 	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/internal/engine/machine/fanstate"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
-	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/topictest"
 )
 
@@ -62,9 +62,9 @@ func TestLateBatchAfterDetach(t *testing.T) {
 		span := fanstate.Span{Epoch: f.list("child")[0].Epoch, To: fanstate.Position{Mark: ext.Mark{Offset: 1}}}
 		require.NoError(f, f.node.Detach(f.ctx, "parent", "child"))
 		f.restartAsLeader(c, "child", func(l ext.Appender) {
-			var b topic.BatchBuilder
+			var b batch.Builder
 			b.Append(&stele.Record{})
-			err := l.Append(f.ctx, b.Build(topic.BatchInfo{Incarnation: l.Partition().Incarnation}), span.Append(nil))
+			err := l.Append(f.ctx, b.Build(batch.Info{Incarnation: l.Partition().Incarnation}), span.Append(nil))
 			require.ErrorIs(f, err, fanstate.ErrDetached)
 		})
 		require.Empty(f, f.values("child", 0))
@@ -162,10 +162,10 @@ func TestForcedRecovery(t *testing.T) {
 			if behind == "child" {
 				f.produce(0, "b")
 			} else { // the child gets a record that the parent will not have
-				var b topic.BatchBuilder
+				var b batch.Builder
 				b.Append(&stele.Record{Value: []byte("b")})
 				child := f.describe("child").Incarnation
-				r := fanstate.Request{Kind: fanstate.KindDeliver, Revision: 1, Batch: b.Build(topic.BatchInfo{Incarnation: child})}
+				r := fanstate.Request{Kind: fanstate.KindDeliver, Revision: 1, Batch: b.Build(batch.Info{Incarnation: child})}
 				r.Span.Epoch, r.Span.From.Offset, r.Span.To.Offset = 1, 1, 2
 				f.ok(f.node.Internals().Topics.Internals().Call(f.ctx, ext.Request{To: ext.Partition{Incarnation: child}, Feature: ext.Fanout, Body: r.Encode()}))
 			}

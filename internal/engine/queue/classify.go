@@ -12,8 +12,7 @@ import (
 	"github.com/stelelog/stele/topic/auth"
 )
 
-// Classify is not meant for hosts: it is exported only for the packages of this module.
-// It reports to n what a client needs to send a request to a partition's queues.
+// Classify reports to n what a client needs to send a request to a partition's queues.
 func (s *Service) Classify(ctx context.Context, n *permit.Needs, p ext.Partition, body []byte) {
 	_, _, op, err := decodeRequest(body)
 	if n.Fail(err) {

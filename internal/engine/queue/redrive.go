@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/engine/batch"
 	"github.com/stelelog/stele/internal/engine/deliver/deadletter"
 	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/internal/engine/machine/copystate"
@@ -308,12 +309,12 @@ func (d *redrive) offer(ctx context.Context, p uint32, run copystate.Range, lett
 }
 
 func (s *Service) batchOf(to ext.Partition, letters []pendingLetter) []byte {
-	var b topic.BatchBuilder
+	var b batch.Builder
 	b.Reset(s.env.Clock.Now())
 	for i := range letters {
 		b.Append(&letters[i].record)
 	}
-	return b.Build(topic.BatchInfo{Incarnation: to.Incarnation, Codec: s.env.Admit.Limit.CopyCodec(b.Size())})
+	return b.Build(batch.Info{Incarnation: to.Incarnation, Codec: s.env.Admit.Limit.CopyCodec(b.Size())})
 }
 
 // retry repeats an idempotent attempt until ctx ends.

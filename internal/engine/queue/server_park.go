@@ -45,7 +45,7 @@ const (
 
 // UseStores lets queues keep delayed records on disk. Without it, they count against the
 // limit of unsettled records. All nodes of a cluster must call it, or none.
-func (s *Service) UseStores(host *statehost.Service) { s.stores.Store(host.Internals()) }
+func (s *Service) UseStores(host *statehost.Service) { s.stores.Store(host.Stores()) }
 
 // A parker moves a partition's delayed records to the topic's store and back; see package
 // queuestate. It takes one step at a time, so no task is stored behind one that it has read.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/engine/batch"
 	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -19,8 +20,8 @@ import (
 )
 
 // Encode makes one batch of the records.
-func Encode(info topic.BatchInfo, now time.Time, records ...topic.Record) []byte {
-	var b topic.BatchBuilder
+func Encode(info batch.Info, now time.Time, records ...topic.Record) []byte {
+	var b batch.Builder
 	b.Reset(now)
 	for i := range records {
 		b.Append(&records[i])

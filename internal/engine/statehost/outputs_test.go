@@ -182,7 +182,7 @@ func withEchoes(t *testing.T, test func(*echoes)) {
 
 // open returns the client's handle of a store whose leader it has found.
 func (e *echoes) open(name string) *stores.Handle {
-	h := must(e.client.Internals().States.Internals().Open(e.Ctx, echoKind, name, 0))
+	h := must(e.client.Internals().States.Stores().Open(e.Ctx, echoKind, name, 0))
 	virtual.Sleep(time.Second)
 	e.write(h, 0)
 	e.reset()

@@ -1,7 +1,5 @@
 // Package statehost runs the key-value stores, leases and schedules that a node has replicas of.
-//
-// It is a building block of package stele. Applications use packages topic/state, topic/kv,
-// topic/lease and topic/schedule instead.
+// Applications reach them through packages topic/state, topic/kv, topic/lease and topic/schedule.
 package statehost
 
 import (
@@ -29,7 +27,7 @@ type Config struct {
 	// of that between snapshots, but by 1 KiB to 8 MiB, or by the size of its last snapshot. While
 	// a store is written fast, its log may grow by up to two segments more.
 	SegmentBytes int64
-	// Leftovers is reserved for this module, which retries failed removals of files there. It may be nil.
+	// Leftovers retries failed removals of files. It may be nil.
 	Leftovers *leftover.Set
 }
 
@@ -56,10 +54,8 @@ func NewService(m *topic.Manager, cfg Config) *Service {
 	})}
 }
 
-// Status describes the state machines and stores that run on this node. It is reserved for
-// the packages of this module.
+// Status describes the state machines and stores that run on this node.
 func (s *Service) Status() []status.Machine { return s.stores.Status() }
 
-// Internals is reserved for the packages of this module. Its result may change in any
-// release.
-func (s *Service) Internals() *stores.Service { return s.stores }
+// Stores returns the service that opens the stores.
+func (s *Service) Stores() *stores.Service { return s.stores }

@@ -20,6 +20,21 @@ import (
 // standardMethods implement standard library interfaces and need not be listed.
 var standardMethods = []string{"Error", "Unwrap", "Is", "String", "Format", "GoString", "LogValue"}
 
+// The go doc command finds a method only in the package that declares it.
+func TestHandlesAreDocumentedInTheRoot(t *testing.T) {
+	methods := map[string][]*doc.Func{}
+	for _, typ := range rootDoc(t).Types {
+		methods[typ.Name] = typ.Methods
+	}
+
+	for _, handle := range []string{"Producer", "Reader", "TopicReader", "Consumer", "Queue", "Transactor", "Tx"} {
+		require.NotEmpty(t, methods[handle], "stele.%s declares no methods", handle)
+		for _, m := range methods[handle] {
+			require.NotEmpty(t, m.Doc, "stele.%s.%s has no comment", handle, m.Name)
+		}
+	}
+}
+
 // The go doc command does not follow aliases, so each alias in the root package
 // ends its comment with links to its methods.
 func TestAliasesListTheirMethods(t *testing.T) {

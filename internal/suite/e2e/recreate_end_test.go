@@ -13,6 +13,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/record"
 )
 
 // sealedGroups are the groups in which some member was about to apply a seal.
@@ -26,7 +27,7 @@ func (s *sealedGroups) applied(_ int, g raftlog.GroupID, e *raftlog.Entry) {
 		return
 	}
 	b, _, err := topic.ReadBatch(e.Data)
-	if err != nil || b.Kind() != topic.KindSeal {
+	if err != nil || b.Kind() != record.KindSeal {
 		return
 	}
 	s.mu.Lock()

@@ -12,7 +12,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/metastore"
-	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/record"
 )
 
 // Codes of answers, as package topic has them.
@@ -22,7 +22,7 @@ const (
 )
 
 // setPartitionClosed closes or reopens a partition through its current leader.
-func setPartitionClosed(c *testcluster.Cluster, t stele.Topic, partition uint32, kind topic.Kind, number uint64) (code byte) {
+func setPartitionClosed(c *testcluster.Cluster, t stele.Topic, partition uint32, kind record.Kind, number uint64) (code byte) {
 	c.T.Helper()
 	c.Eventually(func() bool {
 		for i := range c.Size() {
@@ -68,12 +68,12 @@ func TestTheMetadataLoseWhatPartitionsHeardOfADeletion(t *testing.T) {
 		_, err := c.Node(0).UndeleteTopic(ctx, "asked")
 		require.NoError(t, err)
 		// What the metadata know no more.
-		require.Equal(t, done, setPartitionClosed(c, made["written"], 1, topic.KindRetire, 1))
-		require.Equal(t, done, setPartitionClosed(c, made["asked"], 1, topic.KindRetire, 2))
+		require.Equal(t, done, setPartitionClosed(c, made["written"], 1, record.KindRetire, 1))
+		require.Equal(t, done, setPartitionClosed(c, made["asked"], 1, record.KindRetire, 2))
 		for _, name := range []string{"back", "gone"} {
-			require.Equal(t, done, setPartitionClosed(c, made[name], 1, topic.KindRetire, 3))
+			require.Equal(t, done, setPartitionClosed(c, made[name], 1, record.KindRetire, 3))
 		}
-		require.Equal(t, done, setPartitionClosed(c, made["open"], 1, topic.KindRestore, 1))
+		require.Equal(t, done, setPartitionClosed(c, made["open"], 1, record.KindRestore, 1))
 		c.Sleep(2 * time.Second) // all replicas have it
 		c.PowerLossAll()
 		recoverFrom(c, 0)
@@ -83,7 +83,7 @@ func TestTheMetadataLoseWhatPartitionsHeardOfADeletion(t *testing.T) {
 		produceTo(c, 0, "written", 1, 2)
 		top, err := c.Node(0).UndeleteTopic(ctx, "asked")
 		require.NoError(t, err)
-		require.Equal(t, passed, setPartitionClosed(c, made["asked"], 1, topic.KindRetire, 2), "it was opened")
+		require.Equal(t, passed, setPartitionClosed(c, made["asked"], 1, record.KindRetire, 2), "it was opened")
 		require.Equal(t, stele.TopicActive, top.State)
 		produceTo(c, 0, "asked", 1, 2)
 		short, end := context.WithTimeout(ctx, time.Minute)
@@ -103,7 +103,7 @@ func TestTheMetadataLoseWhatPartitionsHeardOfADeletion(t *testing.T) {
 			return true
 		}, "the partitions of what is deleted are closed, in the new epoch")
 		for _, name := range []string{"gone", "open"} {
-			require.Equal(t, passed, setPartitionClosed(c, made[name], 1, topic.KindRestore, 1<<48), "nobody opens it who knows less")
+			require.Equal(t, passed, setPartitionClosed(c, made[name], 1, record.KindRestore, 1<<48), "nobody opens it who knows less")
 		}
 		require.NoError(t, c.Node(0).DeleteTopic(ctx, "written", stele.WithGrace(grace)))
 		for _, name := range []string{"gone", "open", "written"} {
@@ -130,7 +130,7 @@ func TestTheMetadataLoseADeletionWithoutAGrace(t *testing.T) {
 		top, err := c.Node(0).DescribeTopic(ctx, "orders")
 		require.NoError(t, err)
 		kept := []string{produceTo(c, 0, "orders", 1, 1)}
-		require.Equal(t, done, setPartitionClosed(c, top, 1, topic.KindSeal, 0))
+		require.Equal(t, done, setPartitionClosed(c, top, 1, record.KindSeal, 0))
 		c.Sleep(2 * time.Second) // all replicas have it
 		c.PowerLossAll()
 		recoverFrom(c, 0)

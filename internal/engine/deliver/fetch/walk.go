@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"slices"
 
+	"github.com/stelelog/stele/internal/engine/batch"
 	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
@@ -78,7 +79,7 @@ func (w *walker) unpacked() int {
 	if !w.inBatch || !w.compressed {
 		return 0
 	}
-	return int(min(int64(w.count)*int64(w.records.Record().Size()), topic.MaxBatchSize))
+	return int(min(int64(w.count)*int64(w.records.Record().Size()), batch.MaxSize))
 }
 
 // copyRecord stores the current record in r, and clones the memory that the decoder reuses. The

@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 
 	"github.com/stelelog/stele/internal/engine/admit"
+	"github.com/stelelog/stele/internal/engine/batch"
 	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/internal/engine/machine/copystate"
 	"github.com/stelelog/stele/internal/engine/request"
@@ -116,7 +117,7 @@ func (r *Router) NewBuffer(limit int) *Buffer {
 	// The counter is hashed, so that the keyless records of callers that alternate between
 	// topics reach all partitions.
 	turn := uint32(r.turn.Add(1) * 0x9e3779b97f4a7c15 >> 32)
-	return &Buffer{router: r, limit: limit, turn: turn, batches: map[ext.Partition]*topic.BatchBuilder{}}
+	return &Buffer{router: r, limit: limit, turn: turn, batches: map[ext.Partition]*batch.Builder{}}
 }
 
 // A Buffer encodes records into one batch per partition.
@@ -125,7 +126,7 @@ type Buffer struct {
 	size, limit int
 	turn        uint32          // selects the partition of records without a key
 	keyless     []ext.Partition // the result, for each topic that has had such a record
-	batches     map[ext.Partition]*topic.BatchBuilder
+	batches     map[ext.Partition]*batch.Builder
 	first       string // the topic of the first record
 	saved       savepoint
 }
@@ -238,22 +239,22 @@ func CheckLost(t *metastore.Topic, partitions ...metastore.Partition) error {
 	return nil
 }
 
-func (b *Buffer) batch(to ext.Partition) *topic.BatchBuilder {
-	batch := b.batches[to]
-	b.saved.note(to, batch)
-	if batch == nil {
-		batch = new(topic.BatchBuilder)
-		batch.Reset(b.router.env.Clock.Now())
-		b.batches[to] = batch
+func (b *Buffer) batch(to ext.Partition) *batch.Builder {
+	builder := b.batches[to]
+	b.saved.note(to, builder)
+	if builder == nil {
+		builder = new(batch.Builder)
+		builder.Reset(b.router.env.Clock.Now())
+		b.batches[to] = builder
 	}
-	return batch
+	return builder
 }
 
 // Items returns the batches, one per partition. Their stream positions (Mark) are not set.
 func (b *Buffer) Items() []copystate.Item {
 	items := make([]copystate.Item, 0, len(b.batches))
-	for to, batch := range b.batches {
-		items = append(items, copystate.Item{To: to, Batch: batch.Build(topic.BatchInfo{Incarnation: to.Incarnation})})
+	for to, builder := range b.batches {
+		items = append(items, copystate.Item{To: to, Batch: builder.Build(batch.Info{Incarnation: to.Incarnation})})
 	}
 	return items
 }

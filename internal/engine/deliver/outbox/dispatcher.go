@@ -9,6 +9,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/engine/batch"
 	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/internal/engine/machine/copystate"
 	"github.com/stelelog/stele/internal/engine/send"
@@ -159,8 +160,8 @@ func Combine(buffers [][]copystate.Item) ([]copystate.Item, error) {
 }
 
 // merge verifies items, and returns them as one batch with the record count of each.
-func merge(items []copystate.Item) (batch []byte, counts []uint32, err error) {
-	var builder topic.BatchBuilder
+func merge(items []copystate.Item) (merged []byte, counts []uint32, err error) {
+	var builder batch.Builder
 	var records topic.BatchRecords
 	for i, item := range items {
 		b, _, err := topic.ReadBatch(item.Batch)
@@ -181,5 +182,5 @@ func merge(items []copystate.Item) (batch []byte, counts []uint32, err error) {
 			return nil, nil, err
 		}
 	}
-	return builder.Build(topic.BatchInfo{Incarnation: items[0].To.Incarnation}), counts, nil
+	return builder.Build(batch.Info{Incarnation: items[0].To.Incarnation}), counts, nil
 }

@@ -1,8 +1,8 @@
 package outbox
 
 import (
+	"github.com/stelelog/stele/internal/engine/batch"
 	"github.com/stelelog/stele/internal/engine/ext"
-	"github.com/stelelog/stele/topic"
 )
 
 // A savepoint holds what undoes the additions to a Buffer since Save. A builder only
@@ -15,12 +15,12 @@ type savepoint struct {
 }
 
 type savedBatch struct {
-	batch *topic.BatchBuilder
-	state topic.BatchBuilder
+	batch *batch.Builder
+	state batch.Builder
 }
 
 // note is called before the batch of a partition is changed, or created if it is nil.
-func (s *savepoint) note(to ext.Partition, batch *topic.BatchBuilder) {
+func (s *savepoint) note(to ext.Partition, batch *batch.Builder) {
 	switch {
 	case !s.set:
 	case batch == nil:

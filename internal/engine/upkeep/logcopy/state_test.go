@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/engine/batch"
 	"github.com/stelelog/stele/internal/engine/request"
 	"github.com/stelelog/stele/internal/engine/rig"
 	"github.com/stelelog/stele/internal/engine/wire"
@@ -25,7 +26,7 @@ import (
 func sendAs(n *rig.Node, top metastore.Topic, p topic.ProducerBatch, value string) (storage.Offset, error) {
 	t := n.Cluster.T
 	t.Helper()
-	batch := rig.Encode(topic.BatchInfo{Incarnation: top.Incarnation, Producer: p}, time.Now(), rig.Record(value))
+	batch := rig.Encode(batch.Info{Incarnation: top.Incarnation, Producer: p}, time.Now(), rig.Record(value))
 	response, err := n.Topics.HandleCall(t.Context(), 99, "topic.produce", wire.EncodeProduce(wire.Address{Incarnation: top.Incarnation}, 0, batch))
 	require.NoError(t, err)
 	return request.DecodeWith(wire.DecodeProduced, response)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/record"
 )
 
 // groupScan reads one replica: the frames of its log, and behind them what only
@@ -126,7 +127,7 @@ func (s *groupScan) readTail() error {
 		case e.Index <= s.reached:
 		case e.Index > s.st.Hard.Commit:
 			s.Tail++
-			if b, _, err := topic.ReadBatch(e.Data); s.Topic != "" && err == nil && b.Kind() == topic.KindData {
+			if b, _, err := topic.ReadBatch(e.Data); s.Topic != "" && err == nil && b.Kind() == record.KindData {
 				s.TailRecords += uint64(b.Count())
 			}
 		case s.replay == nil:

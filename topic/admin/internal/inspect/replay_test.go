@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/engine/batch"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 )
@@ -17,12 +18,12 @@ import (
 func TestReplay(t *testing.T) {
 	life := storage.Incarnation{1}
 	batch := func(of storage.Incarnation, producer topic.ProducerBatch, records int) []byte {
-		var b topic.BatchBuilder
+		var b batch.Builder
 		b.Reset(time.UnixMilli(1))
 		for range records {
 			b.Append(&topic.Record{Value: []byte("x")})
 		}
-		return b.Build(topic.BatchInfo{Incarnation: of, Producer: producer})
+		return b.Build(batch.Info{Incarnation: of, Producer: producer})
 	}
 	first := batch(life, topic.ProducerBatch{ID: 5}, 2)
 	r := newReplay(life)

@@ -1,13 +1,14 @@
-package topic_test
+package planner_test
 
 import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/engine/upkeep/planner"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/record"
 )
 
 // A draining node's replicas move to other nodes where possible, and moves to it are dropped.
@@ -23,9 +24,9 @@ func TestPlannedDrain(t *testing.T) {
 		return p
 	}
 	members := []metastore.Member{{Node: 1}, {Node: 2}, {Node: 3}, {Node: 4}}
-	plan := func(p metastore.Partition, node storage.NodeID) topic.Plan {
+	plan := func(p metastore.Partition, node storage.NodeID) planner.Plan {
 		topics := []metastore.Topic{{Name: "t", State: metastore.TopicActive, Partitions: []metastore.Partition{p}}}
-		got := topic.PlannedDrain(members, topics, node)
+		got := planner.PlannedDrain(members, topics, node)
 		require.Equal(t, p.Target, topics[0].Partitions[0].Target, "nothing is changed")
 		return got
 	}
@@ -33,7 +34,7 @@ func TestPlannedDrain(t *testing.T) {
 	require.Len(t, got.Moves, 1)
 	require.Equal(t, storage.NodeID(4), got.Moves[0].To)
 	require.Empty(t, plan(on(1, 2, 3), 4))
-	require.Equal(t, []topic.BlockedReplica{{TopicPartition: topic.TopicPartition{Topic: "t"}, Node: 4}}, plan(on(1, 2, 3, 4), 4).Blocked)
+	require.Equal(t, []planner.BlockedReplica{{TopicPartition: record.TopicPartition{Topic: "t"}, Node: 4}}, plan(on(1, 2, 3, 4), 4).Blocked)
 	require.Equal(t, storage.NodeID(4), plan(moving(on(1, 2, 3), 4, 13), 3).Moves[0].To, "on its way")
 	require.Empty(t, plan(moving(on(1, 2, 3), 4, 13), 4), "it does not come")
 	members[3].Liveness.Dead = true

@@ -1,6 +1,7 @@
 package stele_test
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"log"
@@ -181,6 +182,69 @@ func ExampleQueue_NackReceipts() {
 	exitOnError(err)
 	fmt.Println("attempt", messages[0].Attempt)
 	// Output: attempt 2
+}
+
+func ExampleNode_Transform() {
+	ctx := context.Background()
+	dir, err := os.MkdirTemp("", "stele")
+	exitOnError(err)
+	defer os.RemoveAll(dir)
+	node, err := stele.Open(ctx, stele.Config{Dir: dir, JournalBytes: 1 << 20, DiskReserve: 1 << 20})
+	exitOnError(err)
+	defer node.Close(ctx)
+	for _, name := range []string{"orders", "audit", "labels"} {
+		_, err = node.CreateTopic(ctx, name, stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}})
+		exitOnError(err)
+	}
+
+	// Write to two topics atomically.
+	transactor, err := node.NewTransactor(ctx, stele.TransactorConfig{})
+	exitOnError(err)
+	defer transactor.Close(ctx)
+	tx := transactor.Begin()
+	defer tx.Abort()
+	exitOnError(tx.Produce(ctx, "orders", stele.Record{Value: []byte("tea")}))
+	exitOnError(tx.Produce(ctx, "audit", stele.Record{Value: []byte("order placed")}))
+	exitOnError(tx.Commit(ctx))
+
+	// Turn each order into exactly one label, until the node closes.
+	label := func(ctx context.Context, tx *stele.Tx, order stele.ConsumerRecord) error {
+		return tx.Produce(ctx, "labels", stele.Record{Value: bytes.ToUpper(order.Value)})
+	}
+	go func() {
+		log.Print(node.Transform(ctx, stele.ConsumerConfig{Group: "labeler", Topics: []string{"orders"}}, label))
+	}()
+
+	reader, err := node.NewTopicReader(ctx, stele.TopicReaderConfig{Topics: []string{"labels"}})
+	exitOnError(err)
+	defer reader.Close()
+	for record, err := range reader.Records(ctx) {
+		exitOnError(err)
+		fmt.Printf("%s\n", record.Value)
+		break
+	}
+	// Output: TEA
+}
+
+func ExampleNode_Accept() {
+	ctx := context.Background()
+	dir, err := os.MkdirTemp("", "stele")
+	exitOnError(err)
+	defer os.RemoveAll(dir)
+	node, err := stele.Open(ctx, stele.Config{Dir: dir, JournalBytes: 1 << 20, DiskReserve: 1 << 20})
+	exitOnError(err)
+	defer node.Close(ctx)
+	_, err = node.CreateTopic(ctx, "clicks", stele.TopicConfig{Partitions: 1, Retention: stele.Retention{Age: 24 * time.Hour}})
+	exitOnError(err)
+
+	delivery, err := node.Accept(ctx, "clicks", stele.Record{Value: []byte("/home")}, stele.Record{Value: []byte("/cart")})
+	exitOnError(err)                // the records are on this node's disk
+	exitOnError(delivery.Wait(ctx)) // and now in the topic
+
+	offsets, err := node.Offsets(ctx, "clicks")
+	exitOnError(err)
+	fmt.Println(int64(offsets[0].End), "records")
+	// Output: 2 records
 }
 
 func exitOnError(err error) {

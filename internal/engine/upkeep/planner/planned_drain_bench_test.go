@@ -1,12 +1,12 @@
-package topic_test
+package planner_test
 
 import (
 	"fmt"
 	"testing"
 
+	"github.com/stelelog/stele/internal/engine/upkeep/planner"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic"
 )
 
 // BenchmarkPlannedDrain plans the drain of one of seven nodes with the maximum number of
@@ -33,7 +33,7 @@ func BenchmarkPlannedDrain(b *testing.B) {
 	}
 	b.ReportAllocs()
 	for b.Loop() {
-		if plan := topic.PlannedDrain(members, topics, 3); len(plan.Moves) < 40_000 {
+		if plan := planner.PlannedDrain(members, topics, 3); len(plan.Moves) < 40_000 {
 			b.Fatal(len(plan.Moves), len(plan.Blocked))
 		}
 	}
