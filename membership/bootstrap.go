@@ -136,26 +136,15 @@ func (g *Genesis) survey(ctx context.Context, addrs []string) ([]candidate, erro
 // describe returns the state of the node at addr.
 func (g *Genesis) describe(ctx context.Context, addr string) (candidate, error) {
 	b, err := g.send(ctx, addr, reservation{}.encode())
-	if err == nil {
-		c, err := decodeCandidate(b)
-		if err != nil {
-			return candidate{}, err
-		}
-		return c, nil
-	}
-	if !errors.Is(err, raftlog.ErrRefused) {
+	if err != nil {
 		return candidate{}, err
 	}
 
-	// An older release can still say whether it is a member.
-	answer, err := g.call(ctx, addr, genesisAsk{Kind: askGenesis})
-	switch {
-	case err != nil:
-		return candidate{}, err
-	case answer.Kind == answerGenesis || answer.Kind == answerMember:
-		return candidate{member: true}, nil
+	c, err := decodeCandidate(b)
+	if err != nil {
+		return candidate{}, err // the part that was decoded must not count
 	}
-	return candidate{}, errors.New("it runs an older release")
+	return c, nil
 }
 
 // commit reserves all nodes, and then durably adopts founding. All founders reserve in the order of
@@ -191,6 +180,14 @@ func (g *Genesis) handleReservation(req []byte) ([]byte, error) {
 	q, err := decodeReservation(req)
 	if err != nil {
 		return nil, decodeError(Method, err)
+	}
+
+	// Such a node takes no part, but a founder must learn that it is in a cluster.
+	if g.cfg.Addr == nil {
+		if q.founder.IsZero() && g.State().Belongs() {
+			return candidate{member: true}.encode(), nil
+		}
+		return nil, raftlog.Refused(fmt.Errorf("%s takes no part in Bootstrap, because its GenesisConfig has no Addr", g.cfg.Name))
 	}
 
 	// After Renew, the directory holds data that only its former cluster can judge.

@@ -251,7 +251,7 @@ func TestBootstrapNamesItsObstacle(t *testing.T) {
 		"two nodes have the name":                func(c *GenesisConfig) { c.Name = "B" },
 		"c advertises b, where b responds":       func(c *GenesisConfig) { c.Addr = func() string { return "b" } },
 		"nowhere: no response":                   func(c *GenesisConfig) { c.Addr = func() string { return "nowhere" } },
-		"c: it runs an older release":            func(c *GenesisConfig) { c.Addr = nil },
+		"c takes no part in Bootstrap":           func(c *GenesisConfig) { c.Addr = nil },
 		"restart c with an empty directory":      func(c *GenesisConfig) { c.State.Bound = raftlog.Nonce{1} },
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -266,7 +266,7 @@ func TestBootstrapNamesItsObstacle(t *testing.T) {
 	}
 }
 
-func TestBootstrapChangesNothingBesideAMemberOfAnOlderRelease(t *testing.T) {
+func TestBootstrapChangesNothingBesideAMemberWithoutAddr(t *testing.T) {
 	f := newFleet(t, 0, 4)
 	f.restart("d", func(c *GenesisConfig) {
 		c.Addr = nil

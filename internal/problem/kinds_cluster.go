@@ -43,11 +43,6 @@ var (
 		Advice: "Fix the cause shown in the detail. " +
 			"For example, synchronize a wrong clock, repair a broken link, check the disk, or fix a callback that blocks.",
 	}
-	NodeOutdated = &Kind{
-		Code:   "node_outdated",
-		Title:  "Node {node} runs an old release that does not report its status",
-		Advice: "Upgrade the node.",
-	}
 	NodeCrashing = &Kind{
 		Code:  "node_crashing",
 		After: 10 * time.Minute,

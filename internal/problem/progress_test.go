@@ -103,6 +103,11 @@ func TestAcceptedProblemsHideNoOthers(t *testing.T) {
 	}
 }
 
+func TestARetiredCodeCanStillBeAccepted(t *testing.T) {
+	_, err := ParseAcceptances([]string{"node_outdated,node=a"})
+	require.NoError(t, err)
+}
+
 func TestInvalidAcceptances(t *testing.T) {
 	for _, suffix := range []string{"s", ",", ",topic", ",topic=", ",name=a", ",topic=a,topic=b", ",group=%"} {
 		_, err := ParseAcceptances([]string{"jobs_waiting" + suffix})

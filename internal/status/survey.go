@@ -2,7 +2,6 @@ package status
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -65,7 +64,6 @@ type MemberState string
 const (
 	Ready       MemberState = ready
 	Degraded    MemberState = "degraded"
-	Outdated    MemberState = "older release"
 	Unreachable MemberState = "unreachable"
 	Dead        MemberState = "dead"
 )
@@ -87,8 +85,6 @@ func (m *Member) State() (state MemberState, detail string) {
 
 func (m *Member) reportedState() (state MemberState, detail string) {
 	switch {
-	case errors.As(m.Err, new(*metastore.UnsupportedError)):
-		return Outdated, "It reports its status once it is upgraded."
 	case m.Err != nil && m.Liveness.Dead:
 		return Dead, "It is marked dead."
 	case m.Err != nil:
@@ -220,11 +216,9 @@ func (m *Member) nameTaken(members map[storage.NodeID]*Member) bool {
 // reach nodes that the local node cannot.
 func (p *Partition) assess(replicas []metastore.Assignment, want int, members map[storage.NodeID]MemberState) {
 	live := 0
-	mayBeLed := p.followed
 	p.nodesUp = len(replicas) > 0
 	for _, a := range replicas {
 		state, known := members[a.Node]
-		mayBeLed = mayBeLed || state == Outdated
 		down := !known || state.Down()
 		p.nodesUp = p.nodesUp && !down
 		if p.Report != nil {
@@ -239,7 +233,7 @@ func (p *Partition) assess(replicas []metastore.Assignment, want int, members ma
 	switch {
 	case len(replicas) == 0:
 		p.State = Lost
-	case p.Report == nil && mayBeLed:
+	case p.Report == nil && p.followed:
 		p.State = Unreported
 	case p.Report == nil || live <= len(replicas)/2:
 		p.State = Offline

@@ -19,9 +19,8 @@ import (
 
 var update = flag.Bool("update", false, "rewrite testdata/api.txt")
 
-// TestAPI makes every new exported name show in a diff. .ci/compat checks the signatures. It ignores
-// internal packages, so the listing includes the internal types that exported names expose: a program
-// can call their methods, or implement them.
+// TestAPI makes every change of the exported names show in a diff. The listing includes the internal
+// types that exported names expose, because a program can call their methods, or implement them.
 func TestAPI(t *testing.T) {
 	const listing = "testdata/api.txt"
 	root := filepath.Join("..", "..", "..")
@@ -35,12 +34,13 @@ func TestAPI(t *testing.T) {
 	want := strings.Fields(string(text))
 	for _, name := range got {
 		if !slices.Contains(want, name) {
-			t.Errorf("%s is new, and would stay for ever: unexport it, or if users need it, run this test with -update", name)
+			t.Errorf("%s is new: unexport it, or if another package needs it, run this test with -update", name)
 		}
 	}
 	for _, name := range want {
 		if !slices.Contains(got, name) && !leftOutOfDownload(root, name) {
-			t.Errorf("%s is gone: restore it, or if no release has it, run this test with -update", name)
+			t.Errorf("%s is gone: run this test with -update. If the manual, an example or a package comment "+
+				"of the last release shows it, also give an upgrade step in the changelog", name)
 		}
 	}
 }
@@ -154,7 +154,7 @@ func (d *declarations) addType(pkg string, file *ast.File, spec *ast.TypeSpec) {
 
 // addUses notes the types in the signature of s, or of its member with the given name.
 func (d *declarations) addUses(s symbol, name string, file *ast.File, signature ast.Expr) {
-	// The manual excludes these three names from the promise of compatibility.
+	// These three names serve only Stele's own packages, so what they expose is no API.
 	reserved := name == "Internals" || name == "Classify" || name == "ClassifyBatch"
 	if signature == nil || reserved || !token.IsExported(name) {
 		return

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"reflect"
-	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -37,13 +36,10 @@ func printPage[In, T any](header string, row func(T) []any) func(io.Writer, In, 
 	}
 }
 
-// printFields prints a struct's fields, one on each line, named like their flags. A field of an embedded
-// struct that would move released lines has the tag print:"last".
+// printFields prints a struct's fields, one on each line, named like their flags.
 func printFields[In, Out any](out io.Writer, _ In, v Out) {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fields := reflect.VisibleFields(reflect.TypeOf(v))
-	slices.SortStableFunc(fields, func(a, b reflect.StructField) int { return cmp.Compare(a.Tag.Get("print"), b.Tag.Get("print")) })
-	for _, f := range fields {
+	for _, f := range reflect.VisibleFields(reflect.TypeOf(v)) {
 		name, option, _ := strings.Cut(f.Tag.Get("json"), ",")
 		if value := reflect.ValueOf(v).FieldByIndex(f.Index); name != "" && (option != "omitempty" || !value.IsZero()) {
 			text := fmt.Sprint(value)
