@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/topic/queue"
 	"github.com/stelelog/stele/topic/service"
 	"github.com/stelelog/stele/topic/typed"
 )
@@ -46,7 +47,7 @@ func (a *app) setup(ctx context.Context, s *service.Service) error {
 		return err
 	}
 
-	s.Work(signups.Name, welcomeQueue, 4, signups.Worker(a.welcome))
+	s.WorkWith(signups.Name, welcomeQueue, queue.WorkConfig{Workers: 4}, signups.Worker(a.welcome))
 	a.producer.Store(producer)
 	return nil
 }
@@ -89,7 +90,7 @@ func (a *app) signUp(w http.ResponseWriter, r *http.Request) {
 	case err == nil:
 		w.WriteHeader(http.StatusAccepted)
 	case stele.OutcomeOf(err) == stele.OutcomeUnknown:
-		http.Error(w, "you may have been signed up; try again if no mail arrives", http.StatusGatewayTimeout)
+		http.Error(w, "you may have been signed up; try again if no mail arrives", http.StatusInternalServerError)
 	default:
 		http.Error(w, err.Error(), http.StatusServiceUnavailable)
 	}

@@ -8,7 +8,7 @@ var (
 		Code:   "disk_low",
 		After:  time.Minute,
 		Title:  "Node {node} is running out of disk space",
-		Advice: "Free or add disk space, add a node in the same zone, or remove records with `stele retain`, `trim` or `delete`.",
+		Advice: "Free or add disk space, add a node in the same zone, or remove records with `stele configure`, `trim` or `delete`.",
 	}
 	DiskFull = &Kind{
 		Code:     "disk_full",
@@ -23,13 +23,13 @@ var (
 		Code:  "no_room_for_copies",
 		Title: "Replicas cannot be rebuilt or moved, because no disk has room for them",
 		Advice: "Add the amount of disk space shown in the detail, start the nodes that are down, " +
-			"or remove records with `stele retain`, `trim` or `delete`. Until then, do not stop any more nodes.",
+			"or remove records with `stele configure`, `trim` or `delete`. Until then, do not stop any more nodes.",
 	}
 	NoRoomInZone = &Kind{
 		Code:  "no_room_in_zone",
 		After: time.Minute,
 		Title: "Replicas share a zone because another zone has no room, so the loss of one zone can stop their partitions",
-		Advice: "Add the amount of disk space shown in the detail, or remove records with `stele retain`, `trim` or `delete`. " +
+		Advice: "Add the amount of disk space shown in the detail, or remove records with `stele configure`, `trim` or `delete`. " +
 			"The cluster then spreads the replicas over the zones again.",
 	}
 	RetentionHeld = &Kind{
@@ -132,8 +132,7 @@ var (
 		Title:    "Log entries from node {node} do not reach other nodes, although its heartbeats do",
 		Advice: "Make sure that the network between the nodes carries large messages. " +
 			"Check the MTU of any tunnel, the size limits of proxies and of a custom transport, and the bandwidth. " +
-			"Replication then resumes by itself. " +
-			"Nodes of an older release cannot confirm the repair, so upgrade those nodes or restart this node.",
+			"Replication then resumes by itself.",
 	}
 	PartitionsEndangered = &Kind{
 		Code:  "partitions_endangered",

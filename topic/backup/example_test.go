@@ -27,7 +27,7 @@ func Example() {
 	source, err := stele.Open(ctx, stele.Config{Dir: filepath.Join(dir, "source")})
 	check(source, err)
 	defer source.Close(ctx)
-	check(source.CreateTopic(ctx, "orders", stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}}))
+	check(source.EnsureTopic(ctx, "orders", stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}}))
 	producer, err := source.NewProducer(stele.ProducerConfig{})
 	check(producer, err)
 	defer producer.Close(ctx)

@@ -37,6 +37,9 @@
 //     empty.
 //   - SaslHandshake 0-1, SaslAuthenticate 0-2. PLAIN and OAUTHBEARER, without reauthentication.
 //
+// Some clients are also offered Produce 0-2 and ConsumerGroupHeartbeat, which are refused. Without them, librdkafka
+// would not compress, and would wait in silence for the consumer group protocol.
+//
 // A node can have one listener. A request can name 30,000 topics and partitions. A fetch response has 4 MiB of
 // records, or one larger batch. A connection may be idle for 10 minutes.
 //
@@ -58,10 +61,9 @@
 // opens to native consumers after its longest session timeout and at least 15 seconds. Leader changes
 // can delay that. A group without offsets is removed about 10 minutes after its last member has left.
 //
-// The first member of a group gets its partitions after 10 ms. If another joins within 500 ms, the group waits
-// until none has joined for 500 ms. Like any later member, they may then wait for the first member's next
-// heartbeat. Where a native group with FromStart has not committed yet, Kafka consumers begin at the oldest
-// record.
+// A group without members waits until none has joined for 500 ms, so that members that start together get their
+// partitions together. Where a native group with FromStart has not committed yet, Kafka consumers begin at the
+// oldest record.
 //
 // A group can have offsets in 4,096 topics. Commit metadata may have 4 KiB per partition, and 3 MiB for the
 // groups of one +coord partition.

@@ -1,8 +1,8 @@
 // Package record defines the values and errors that package topic and its parts share:
 // records, positions, codecs and producer identities.
 //
-// Applications need not import it, because packages stele and topic have an alias for each
-// name. It is where the fields and methods of those types are documented.
+// Applications need not import it, because packages stele and topic have aliases for the names that
+// their calls use. It is where the fields and methods of those types are documented.
 package record
 
 import (

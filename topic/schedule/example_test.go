@@ -21,7 +21,7 @@ func Example() {
 	node, err := stele.Open(ctx, stele.Config{Dir: dir})
 	check(err)
 	defer node.Close(ctx)
-	_, err = node.CreateTopic(ctx, "unpaid", stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}})
+	_, err = node.EnsureTopic(ctx, "unpaid", stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}})
 	check(err)
 
 	reminders, err := schedule.Open(ctx, node, "reminders", schedule.Config{})

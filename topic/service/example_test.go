@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/topic/queue"
 	"github.com/stelelog/stele/topic/service"
 	"github.com/stelelog/stele/topic/typed"
 )
@@ -24,7 +25,7 @@ func ExampleMain() {
 		if _, err := s.Node.EnsureQueue(ctx, mails.Name, "sender", stele.QueueConfig{DeadLetter: "failed", MaxAttempts: 100}); err != nil {
 			return err
 		}
-		s.Work(mails.Name, "sender", 4, mails.Worker(func(_ context.Context, to string) error {
+		s.WorkWith(mails.Name, "sender", queue.WorkConfig{Workers: 4}, mails.Worker(func(_ context.Context, to string) error {
 			log.Print("mail to ", to)
 			return nil
 		}))
@@ -32,9 +33,10 @@ func ExampleMain() {
 	})
 }
 
-func ExampleService_Repeat() {
+func ExampleService_RepeatWith() {
 	service.Main(stele.Config{Cluster: "billing"}, func(_ context.Context, s *service.Service) error {
-		s.Repeat("invoices", "CRON_TZ=Europe/Berlin 0 9 1 * *", func(_ context.Context, due time.Time) error {
+		cfg := service.RepeatConfig{Timeout: 2 * time.Hour, NoOverlap: true}
+		s.RepeatWith("invoices", "CRON_TZ=Europe/Berlin 0 9 1 * *", cfg, func(_ context.Context, due time.Time) error {
 			log.Print("sending the invoices of ", due.Month())
 			return nil
 		})

@@ -17,7 +17,7 @@ func Example() {
 	defer func() { t.finish() }()
 
 	c := topictest.Start(t, 3)
-	_, err := c.Node(0).CreateTopic(ctx, "orders", stele.TopicConfig{})
+	_, err := c.Node(0).EnsureTopic(ctx, "orders", stele.TopicConfig{})
 	check(err)
 	leader := c.Leader("orders", 0)
 	node := c.Node((leader + 1) % 3)
