@@ -49,6 +49,16 @@
 #
 # An undo without the first command deletes one disk immediately, and hangs if most pods crash-loop.
 # You can still run the first command then. See "Rolling back" in docs/fleet.md.
+#
+# Without the first command, Kubernetes can delete the disks of a majority in these cases:
+#
+#   - The most recently deleted old pod runs out of grace period before its replicas are copied. Its disk and the
+#     disk that the undo deletes can hold two of three replicas. While a rollout hangs, even a long grace period
+#     runs out.
+#   - The fleet has one node, and the new pod crashes. The new pod has one of the two votes. Similarly, a topic
+#     with one or two replicas cannot spare any disk.
+#   - You change the pod template again while the rollout hangs, for example to deploy a fix. Each change deletes
+#     another unready pod. When the cluster has no majority, the pods of the good release are unready too.
 apiVersion: v1
 kind: ConfigMap
 metadata:

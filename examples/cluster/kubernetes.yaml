@@ -102,6 +102,7 @@ spec:
   serviceName: stele
   replicas: 3
   podManagementPolicy: Parallel # the first three pods must all run to create the cluster
+  # Older versions of Kubernetes ignore this with Parallel. There, give the startup probe an initial delay of 60 seconds.
   minReadySeconds: 60 # time for a bad release to crash before it reaches the next pod
   selector:
     matchLabels: {app: stele}

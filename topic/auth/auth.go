@@ -11,6 +11,16 @@
 //
 // The same function decides about clients with a client's credential, the Kafka listener and the
 // admin handler. See docs/security.md for the accesses that each call needs.
+//
+// # Giving running workers their own credential
+//
+// Workers that connect with the members' credential have all the rights of a member, and may have leaked the
+// credential. To restrict them without an outage:
+//
+//  1. Restart the members one at a time with Authorize, and with either ClientCAFile or LoadSecrets.
+//  2. Deploy the workers with their own credentials. With TLS, their CAFile must also contain the new CA for step 4.
+//  3. Wait until the metric stele_clients_unrestricted is 0 on all members.
+//  4. Replace the members' CA or secret, as docs/security.md describes.
 package auth
 
 import (

@@ -30,7 +30,7 @@
 //   - CreateTopics 0-7, DeleteTopics 0-6, CreatePartitions 0-3, DeleteRecords 0-2. No manual replica
 //     assignment. Config.DeleteGrace applies.
 //   - DescribeConfigs 0-4, AlterConfigs 0-2, IncrementalAlterConfigs 0-1. The topic configurations of
-//     docs/kafka.md. Broker configurations are read-only.
+//     docs/kafka.md and of "Topics" below. Broker configurations are read-only.
 //   - DescribeLogDirs 0-4, ListPartitionReassignments 0. The sizes of replicas, and the moves in progress.
 //   - DescribeAcls 0-3. SECURITY_DISABLED, as from a broker without an authorizer.
 //   - DescribeClientQuotas 0-1, DescribeUserScramCredentials 0, ListTransactions 0-1. The results are always
@@ -81,6 +81,17 @@
 //
 // Topics whose names start with "_stele." are listed as internal, and can only be read. Those of
 // postponed jobs are neither listed nor readable.
+//
+// A topic gets a new ID when you re-create or restore it. As with Kafka, a running franz-go client then fails with
+// UNKNOWN_TOPIC_ID until you call its PurgeTopicsFromClient method.
+//
+// With cleanup.policy=compact, low values of segment.ms and segment.bytes make compaction start sooner. Segments
+// keep the cluster's SegmentBytes.
+//
+// With message.timestamp.type=LogAppendTime, Kafka clients see the append time of every record, including records
+// written before the change. The default is CreateTime. A Kafka producer whose timestamp is outside
+// message.timestamp.before.max.ms, .after.max.ms or .difference.max.ms gets INVALID_TIMESTAMP. By default, there is
+// no such limit.
 //
 // # Records
 //

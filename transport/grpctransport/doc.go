@@ -10,6 +10,10 @@
 // Secret or TLS is set. If the server itself admits only nodes to that method, as with
 // an interceptor, set TrustNetwork instead.
 //
+// The server's limits on the size of a message must allow 32 KiB. MaxConnectionAge needs a finite
+// MaxConnectionAgeGrace, or a frozen peer can block GracefulStop for ever. Proxies in HTTPS_PROXY do not apply; to
+// connect through one, pass grpc.WithContextDialer to [Dialer].
+//
 // # Protocol
 //
 //	package stele.transport.v1;

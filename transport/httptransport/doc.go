@@ -25,6 +25,13 @@
 //
 // The node closes its listener. To open the node again, route the path to a new one.
 //
+// # Proxies
+//
+// Envoy responds with 403 unless its upgrade_configs lists the type "websocket".
+//
+// After a reload, nginx and HAProxy keep their old workers while the nodes' connections are open, and members never
+// close theirs. Set worker_shutdown_timeout in nginx, or hard-stop-after in HAProxy. The nodes then reconnect.
+//
 // # Protocol
 //
 // A connection begins with the opening handshake of a WebSocket (RFC 6455) over HTTP/1.1, with the

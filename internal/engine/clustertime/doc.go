@@ -49,8 +49,23 @@
 // A clock that is behind the checkpoint at a start has not been set, and the line runs on without it;
 // see resume.go. restore.go carries the line through a backup.
 //
+// # Idle nodes
+//
+// A single node must save the time every ten seconds while it has any of these, and otherwise saves it once an hour
+// and after writes:
+//
+//   - a key-value store, lease set, scheduler or state machine
+//   - a topic that has had a queue, or that has Retention.Age, a deduplication window, a compaction lag or a
+//     delayed child
+//   - a deleted topic within its grace period, a running backup, an archive or EraseWithin
+//   - a clock that has not been set since the start
+//
 // # Rare cases
 //
+//   - If most clocks are behind when the whole cluster starts, the downtime does not count. If a later restart
+//     corrects the clocks, the downtime may count then, even for data that was written in between.
+//   - If the cluster was created with unset clocks that showed 2026 or later, and they are corrected while it is
+//     down, the correction counts as downtime.
 //   - If no majority of the clocks agrees to within a minute, the cluster counts on from the last agreed time.
 //   - A clock that starts in the past adds no downtime, and another node's clock is used. If all are
 //     behind, the cluster counts on from the saved time, and accepts them after five minutes if most

@@ -202,6 +202,9 @@ func (t *Totals) save(view *totalsView) error {
 // RemoveViews deletes all saved views in root, old ones included, except for those of the given topics.
 // Stop a topic's Run first. Call it at every start too, because the node may have been down when a topic
 // was given up.
+//
+// Keep your own list of the topics that are in use. A topic that is merely missing may be in the middle of a
+// restore.
 func RemoveViews(root string, keep []string) error {
 	dirs, err := os.ReadDir(root)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {

@@ -24,7 +24,7 @@ var (
 // exemptNames belong to other software, or start with a field that is named like another type.
 var exemptNames = strings.Fields(`
 	AddRaftVoter BeginQuorumEpoch DescribeQuorum EndQuorumEpoch FetchSnapshot InitProducerId RemoveRaftVoter UpdateRaftVoter
-	DescribeAcls DescribeUserScramCredentials SaslAuthenticate SaslHandshake
+	DescribeAcls DescribeUserScramCredentials SaslAuthenticate SaslHandshake CreateTime LogAppendTime PurgeTopicsFromClient
 	DevTools FormatNewest GracefulStop JavaScript MaxConnectionAge MaxConnectionAgeGrace MurmurHash2 OpenTelemetry StatefulSet
 	ThreeDotsLabs WebSocket WebSockets
 	recurring.NAME valkeyrie.NewStore
