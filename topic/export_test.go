@@ -32,3 +32,16 @@ func (t Trace) Begin(ctx context.Context, op Operation) {
 	_, end := t.internal().Begin(ctx, request.Operation(op))
 	end(nil)
 }
+
+// AppendBatch is like Append for an encoded batch, of which it takes ownership.
+func (p *Partition) AppendBatch(data []byte, done func(Ack)) error {
+	return (*partition.Partition)(p).AppendBatch(data, func(a partition.Ack) { done(Ack(a)) })
+}
+
+// SetLogStart removes the records below start, which must be the beginning of a segment.
+func (p *Partition) SetLogStart(start storage.LogStart, done func(error)) error {
+	return (*partition.Partition)(p).SetLogStart(start, done)
+}
+
+// Seal closes the partition permanently.
+func (p *Partition) Seal(done func(error)) error { return (*partition.Partition)(p).Seal(done) }

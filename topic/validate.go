@@ -35,10 +35,10 @@ func (v Validator) guarded(log *zap.Logger) Validator {
 // call was written. Its outcome is Refused.
 type ValidationError = record.ValidationError
 
-// Validate applies Config.Validate to records and returns a *ValidationError for the
+// validate applies Config.Validate to records and returns a *ValidationError for the
 // first one it rejects. If ctx has ended by then, the error is Retry and matches
-// ctx.Err() instead. Producers call Validate themselves.
-func (m *Manager) Validate(ctx context.Context, topic string, records ...Record) error {
+// ctx.Err() instead.
+func (m *Manager) validate(ctx context.Context, topic string, records ...Record) error {
 	if ctx == nil {
 		return ErrNoContext
 	}
@@ -56,5 +56,5 @@ func (m *Manager) Validate(ctx context.Context, topic string, records ...Record)
 }
 
 func (m *Manager) admission() admit.Rules {
-	return admit.Rules{Validate: m.Validate, Limit: m.cfg.limit()}
+	return admit.Rules{Validate: m.validate, Limit: m.cfg.limit()}
 }
