@@ -193,7 +193,7 @@ func ExampleNode_Transform() {
 	exitOnError(err)
 	defer node.Close(ctx)
 	for _, name := range []string{"orders", "audit", "labels"} {
-		_, err = node.CreateTopic(ctx, name, stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}})
+		_, err = node.EnsureTopic(ctx, name, stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}})
 		exitOnError(err)
 	}
 
@@ -234,7 +234,7 @@ func ExampleNode_Accept() {
 	node, err := stele.Open(ctx, stele.Config{Dir: dir, JournalBytes: 1 << 20, DiskReserve: 1 << 20})
 	exitOnError(err)
 	defer node.Close(ctx)
-	_, err = node.CreateTopic(ctx, "clicks", stele.TopicConfig{Partitions: 1, Retention: stele.Retention{Age: 24 * time.Hour}})
+	_, err = node.EnsureTopic(ctx, "clicks", stele.TopicConfig{Partitions: 1, Retention: stele.Retention{Age: 24 * time.Hour}})
 	exitOnError(err)
 
 	delivery, err := node.Accept(ctx, "clicks", stele.Record{Value: []byte("/home")}, stele.Record{Value: []byte("/cart")})

@@ -23,7 +23,7 @@ func Example() {
 	node, err := stele.Open(ctx, stele.Config{Dir: dir})
 	check(err)
 	defer node.Close(ctx)
-	_, err = node.CreateTopic(ctx, "orders", stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}})
+	_, err = node.EnsureTopic(ctx, "orders", stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}})
 	check(err)
 	producer, err := node.NewProducer(stele.ProducerConfig{})
 	check(err)

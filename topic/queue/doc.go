@@ -34,4 +34,22 @@
 // offset and attempts, can be canceled, and waits while the store is unavailable. The store keeps old
 // copies for up to ten minutes. A job over 256 KiB is never postponed, and counts towards its partition's
 // limit of 4,096.
+//
+// # Disk space
+//
+// A queue writes its leases and acknowledgements to the partition's log, but they do not count towards
+// Retention.Bytes. Plan additional disk space for them: Retention.Bytes or 64 MiB, whichever is larger. When they
+// exceed that amount, Stele removes the oldest files of the log, including the records of finished jobs in those
+// files.
+//
+// An unfinished job prevents this removal, and PartitionStatus.RetentionWaits then reports the wait. The log keeps
+// growing with each delivery.
+//
+// When a service that your handler calls is down, all jobs may fail at once. Each attempt of a postponed job can
+// then copy the job out of the store and back. Allow 700 MB on each replica for every 100 MB of postponed jobs that
+// are retried within ten minutes, counting every attempt. An archive also grows with every attempt.
+//
+// If thousands of jobs can fail at once, raise MaxRetryDelay, use more partitions, or pause the queue during the
+// outage. Also set DeleteFinished. Otherwise the copies stay in the topic's log until the records before them are
+// deleted.
 package queue

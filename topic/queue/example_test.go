@@ -21,7 +21,7 @@ func Example() {
 	node, err := stele.Open(ctx, stele.Config{Dir: dir})
 	check(err)
 	defer node.Close(ctx)
-	_, err = node.CreateTopic(ctx, "emails", stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}})
+	_, err = node.EnsureTopic(ctx, "emails", stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}})
 	check(err)
 	producer, err := node.NewProducer(stele.ProducerConfig{})
 	check(err)
@@ -29,7 +29,7 @@ func Example() {
 	_, err = producer.Produce(ctx, "emails", stele.Record{Value: []byte("welcome")})
 	check(err)
 
-	q, err := node.CreateQueue(ctx, "emails", "sender", stele.QueueConfig{})
+	q, err := node.EnsureQueue(ctx, "emails", "sender", stele.QueueConfig{})
 	check(err)
 	working, stop := context.WithCancel(ctx)
 	defer stop()
