@@ -239,3 +239,49 @@ func (s *story) restoreSource() {
 	s.write()
 	s.startSenders()
 }
+
+// reimageSource runs a source of one node on an older disk, and then restores it from a backup of the previous disk, which
+// has unsent records. The destination may forget the source in between, and may be restored from before or after that.
+func (s *story) reimageSource() {
+	disk := s.disks[s.source]
+	if disk == nil {
+		return
+	}
+
+	// Both disks begin without records, so that none is rightly copied twice.
+	s.stopSenders()
+	offsets, err := s.source.Current().Offsets(s.source.Ctx, readings)
+	require.NoError(s, err)
+	for p, o := range offsets {
+		partition := stele.TopicPartition{Topic: readings, Partition: uint32(p)}
+		require.NoError(s, s.source.Current().DeleteRecords(s.source.Ctx, partition, o.End))
+	}
+	image := disk.Image(simfs.Kill)
+	beforeForgetting := s.destination.backUp()
+
+	unsent := 1 + s.random.IntN(5)
+	s.history = "previous disk "
+	s.writeTo(0, unsent)
+	previous := s.source.backUp()
+
+	s.bootOn(s.source, image)
+	s.stopSenders()
+	if s.random.IntN(3) > 0 {
+		s.destination.forgetAs(s.source.name, s.source)
+	}
+	s.history = "older disk "
+	s.writeTo(0, 4)
+	s.startSenders()
+	s.destination.awaitCount(int64(s.written - unsent))
+
+	switch s.random.IntN(3) {
+	case 0:
+		s.destination.replaceWith(beforeForgetting)
+	case 1:
+		s.destination.replaceWith(s.destination.backUp())
+	}
+	s.destination.awaitCount(int64(s.written - unsent))
+
+	s.history = "previous disk "
+	s.source.replaceWith(previous)
+}

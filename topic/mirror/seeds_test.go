@@ -41,6 +41,8 @@ type story struct {
 	senders  []func() // stops the sender on each node of the site that runs them
 	written  int
 	restored bool // the source has been restored
+	// history begins the keys of records. It changes where they may go to another partition of the destination.
+	history string
 
 	want map[string][]string // the values that the destination must get from each partition of the source
 	lost int                 // how many others it must be told of
@@ -57,6 +59,10 @@ func TestDrawnFaultsCauseNoGapRepeatOrReordering(t *testing.T) {
 					fault()
 					s.write()
 				}
+				require.Equal(s, s.lost, s.check(), "records that were counted as lost")
+
+				// This comes last, because a source that is copied again counts its removed records as lost again.
+				s.reimageSource()
 				s.check()
 			})
 		})
@@ -166,7 +172,7 @@ func (s *story) write() {
 // writeTo writes records that must arrive.
 func (s *story) writeTo(p uint32, n int) {
 	records := make([]stele.Record, n)
-	key := fmt.Sprint(p)
+	key := fmt.Sprint(s.history, p)
 	for i := range records {
 		s.written++
 		records[i].Key = []byte(key)
@@ -186,8 +192,9 @@ func (s *story) settle() {
 
 func (s *story) pause(upTo time.Duration) { time.Sleep(time.Duration(s.random.Int64N(int64(upTo)))) }
 
-// check compares what was written to each partition of the source with what the destination has from it.
-func (s *story) check() {
+// check compares what was written to each partition of the source with what the destination has from it. It
+// returns how many records the destination was told to be lost.
+func (s *story) check() (lost int) {
 	// Only a later record tells of a loss.
 	for p := range s.partitions(s.source) {
 		s.writeTo(p, 1)
@@ -197,7 +204,6 @@ func (s *story) check() {
 
 	got := map[string][]string{}
 	homes := map[string]uint32{}
-	lost := 0
 	for _, r := range s.destination.Read(readings) {
 		key := string(r.Key)
 		if home, known := homes[key]; known {
@@ -210,5 +216,5 @@ func (s *story) check() {
 		lost += n
 	}
 	require.Equal(s, s.want, got)
-	require.Equal(s, s.lost, lost)
+	return lost
 }

@@ -36,6 +36,22 @@ func FingerprintIn(batches []byte, offset storage.Offset, readErr error) (uint64
 	return 0, it.Err()
 }
 
+// ScanFingerprints calls visit for each record of verified batches. The headers are borrowed until it returns.
+func ScanFingerprints(batches []byte, visit func(offset storage.Offset, fingerprint uint64, headers []record.Header)) error {
+	var it Records
+	for len(batches) > 0 {
+		var b Batch
+		b, batches = Split(batches)
+		for it.Reset(b); it.Next(); {
+			visit(it.Offset(), Fingerprint(it.Record()), it.Record().Headers)
+		}
+		if err := it.Err(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // isPlaceholder reports whether a repair has put r in the place of a damaged record.
 func isPlaceholder(r *record.Record) bool {
 	return slices.ContainsFunc(r.Headers, func(h record.Header) bool { return h.Key == HeaderLost })

@@ -29,7 +29,7 @@ func Classify(n *permit.Needs, p ext.Partition, request []byte, check SourceChec
 	case n.Fail(d.Err()):
 	case op == opList:
 		n.Topic(auth.Describe, p.Incarnation)
-	case op == opOrigin, op == opFingerprint:
+	case op == opOrigin, op == opFingerprint, op == opLastFingerprint:
 		n.Topic(permit.View, p.Incarnation)
 	case op == opForget, op == opSetOrigin:
 		n.Topic(auth.Alter, p.Incarnation)
@@ -68,6 +68,9 @@ func confine(sender Stream, op byte, d *codec.Decoder, check SourceCheck) error 
 			concerned = append(concerned, span.Stream)
 			batches = append(batches, d.Bytes(d.Len()))
 		}
+
+	case opSearch: // it finds only records with the sender's name
+		d.Uvarint()
 
 	case opRelatives: // they have the sender's name
 	case opProbe:

@@ -26,9 +26,9 @@ import (
 // The response to list and relatives is a state, to origin an origin, and to forget and to setting the origin it is empty.
 // The others get a Reply:
 //
-//	appended | open (1) | the stream, if it is open | its report | forgotten (1)
+//	appended | open (1) | the stream, if it is open | its report
 //
-// The last two are left out if the request was not signed, or if both are zero.
+// The report is left out if the request was not signed, or if there is none.
 
 // A Reply describes a stream after a request. It may be outdated, which at worst gets the next batch rejected.
 type Reply struct {
@@ -36,8 +36,6 @@ type Reply struct {
 	Open     bool
 	Stream   Stream
 	Report   Report
-	// Forgotten says that the stream was forgotten at some time. A backup of its source may be of another disk.
-	Forgotten bool
 }
 
 func (r Reply) encode() []byte {
@@ -45,8 +43,8 @@ func (r Reply) encode() []byte {
 	if r.Open {
 		b = r.Stream.append(b)
 	}
-	if r.Report != (Report{}) || r.Forgotten {
-		b = codec.AppendBool(r.Report.append(b), r.Forgotten)
+	if r.Report != (Report{}) {
+		b = r.Report.append(b)
 	}
 	return b
 }
@@ -60,7 +58,6 @@ func decodeReply(b []byte) (r Reply, _ error) {
 	}
 	if d.Len() > 0 {
 		r.Report = readReport(&d)
-		r.Forgotten = d.Bool()
 	}
 	return r, d.End()
 }

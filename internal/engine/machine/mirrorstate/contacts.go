@@ -177,7 +177,6 @@ func (s *Server) current() *State {
 		state = *m.(*State)
 		state.streams = maps.Clone(state.streams)
 		state.reports = maps.Clone(state.reports)
-		state.forgotten = nil // no list shows them
 	})
 
 	s.mu.Lock()

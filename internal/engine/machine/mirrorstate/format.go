@@ -16,11 +16,11 @@ import (
 //	stream   source | partition | home | epoch | offset | guard | fingerprint | lost | active (a varint)
 //	streams  count | each stream, by rising name, incarnation and partition
 //	state    1 (1) | streams
-//	         2 (1) | streams | the report of each | origin | forgotten       only if it has any of those
+//	         2 (1) | streams | the report of each | origin       only if it has any of those
 //	command  version (1) | 1 (open) | among | streams
 //	         version (1) | 2 (forget) | source
 //
-// The files report.go, origin.go, forgotten.go, share.go, fingerprint.go and probe.go have the rest of what cluster version 11 has added.
+// The files report.go, origin.go, share.go, fingerprint.go, search.go and probe.go have the rest of what cluster version 11 has added.
 //
 // A span is the body of a batch's relay clause, so that older clients and releases can read the batch. The
 // spans of package copystate are shorter. Its integers are little-endian.
@@ -36,7 +36,7 @@ import (
 //	    56    8  lost
 const (
 	version = 1
-	// fullState is the version of a state with reports, an origin or forgotten streams.
+	// fullState is the version of a state with reports or an origin.
 	fullState = 2
 
 	// SpanSize is the length by which a mirror's relay clause is recognized.
@@ -56,15 +56,15 @@ const (
 	opList   = 5
 
 	// These need cluster version 11.
-	opReport      = 6
-	opSigned      = 7
-	opRelatives   = 8
-	opSetOrigin   = 9
-	opOrigin      = 10
-	opFingerprint = 11
-	opProbe       = 12
-
-	opForgetAndRemember = 13 // only a command
+	opReport          = 6
+	opSigned          = 7
+	opRelatives       = 8
+	opSetOrigin       = 9
+	opOrigin          = 10
+	opFingerprint     = 11
+	opProbe           = 12
+	opLastFingerprint = 13
+	opSearch          = 14
 )
 
 func begin(op byte) []byte { return []byte{version, op} }
@@ -202,7 +202,6 @@ func Read(data []byte) (*State, error) {
 			s.report([]streamReport{{stream.ID(), readReport(&d)}})
 		}
 		s.origin = readOrigin(&d)
-		s.forgotten = readForgotten(&d)
 	}
 	return s, d.End()
 }
@@ -210,7 +209,7 @@ func Read(data []byte) (*State, error) {
 // Append implements ext.Machine.
 func (s *State) Append(b []byte) []byte {
 	// Replicas of cluster version 10 must have the same bytes.
-	if len(s.reports) == 0 && s.origin == (Origin{}) && len(s.forgotten) == 0 {
+	if len(s.reports) == 0 && s.origin == (Origin{}) {
 		return s.AppendStreams(b)
 	}
 
@@ -219,7 +218,7 @@ func (s *State) Append(b []byte) []byte {
 	for _, stream := range streams {
 		b = s.reports[stream.ID()].append(b)
 	}
-	return appendForgotten(s.origin.append(b), s.forgotten)
+	return s.origin.append(b)
 }
 
 // AppendStreams encodes only the streams, which every release with mirrors can read.

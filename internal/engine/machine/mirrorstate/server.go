@@ -7,7 +7,6 @@ import (
 
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/engine/ext"
-	"github.com/stelelog/stele/internal/since"
 )
 
 // A Server serves a partition's streams for one term of its leader. It implements ext.Server.
@@ -15,18 +14,22 @@ type Server struct {
 	env         ext.Env
 	leader      ext.Appender
 	fingerprint Fingerprinter
+	scan        Scanner
 
 	mu       sync.Mutex // may be held during a View, but not during a proposal
 	contacts map[ID]contact
+	searches map[searchKey]search // that are unfinished
 }
 
 // NewServer returns a server. It needs Run only if the partition has streams.
-func NewServer(env ext.Env, l ext.Appender, fingerprint Fingerprinter) *Server {
+func NewServer(env ext.Env, l ext.Appender, fingerprint Fingerprinter, scan Scanner) *Server {
 	return &Server{
 		env:         env,
 		leader:      l,
 		fingerprint: fingerprint,
+		scan:        scan,
 		contacts:    map[ID]contact{},
+		searches:    map[searchKey]search{},
 	}
 }
 
@@ -46,7 +49,6 @@ func (s *Server) Handle(ctx context.Context, request []byte) ([]byte, error) {
 		d.Fill(id[:])
 		err = d.End()
 		reply = find(l, id)
-		l.View(func(m ext.Machine) { reply.Forgotten = m.(*State).wasForgotten(id) })
 		if err == nil && sender.Name == "" {
 			s.hearOldSender(id)
 		}
@@ -58,10 +60,7 @@ func (s *Server) Handle(ctx context.Context, request []byte) ([]byte, error) {
 		reply, err = s.serveReport(ctx, d, sender)
 
 	case opForget:
-		name, source := readSource(d)
-		if s.env.Meta.ClusterVersion() >= since.MirrorReports {
-			request = encodeForgetAndRemember(name, source)
-		}
+		readSource(d)
 		return propose(ctx, l, d, request)
 	case opSetOrigin:
 		readOrigin(d)
@@ -71,6 +70,10 @@ func (s *Server) Handle(ctx context.Context, request []byte) ([]byte, error) {
 
 	case opFingerprint:
 		return s.serveFingerprint(d)
+	case opLastFingerprint:
+		return s.serveLastFingerprint(d)
+	case opSearch:
+		return s.serveSearch(ctx, d, sender)
 	case opList:
 		return s.serveList(ctx, d)
 	case opRelatives:
@@ -89,7 +92,6 @@ func (s *Server) Handle(ctx context.Context, request []byte) ([]byte, error) {
 	// A sender that does not sign cannot decode a report.
 	if sender.Name == "" {
 		reply.Report = Report{}
-		reply.Forgotten = false
 	} else {
 		reply = s.withLastReport(reply)
 	}

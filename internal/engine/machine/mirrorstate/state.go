@@ -80,8 +80,6 @@ type State struct {
 	streams map[ID]Stream
 	reports map[ID]Report // of open streams
 	origin  Origin
-
-	forgotten []ID // oldest first
 }
 
 // New returns the initial state.
@@ -147,13 +145,6 @@ func (s *State) Apply(e ext.Entry, command []byte) (any, error) {
 	case opForget:
 		name, source := readSource(d)
 		if d.End() == nil {
-			s.forget(name, source)
-		}
-
-	case opForgetAndRemember:
-		name, source := readSource(d)
-		if d.End() == nil {
-			s.remember(name, source)
 			s.forget(name, source)
 		}
 

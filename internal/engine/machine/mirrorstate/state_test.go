@@ -51,7 +51,6 @@ var (
 
 func samplesOfVersion11(t testing.TB) [][]byte {
 	commands := [][]byte{
-		encodeForgetAndRemember(shop.Name, shop.Source.Incarnation),
 		encodeOpen([]Stream{shop}, 0),
 		encodeReports(stuck),
 		encodeOrigin(restored),
@@ -65,10 +64,12 @@ func samplesOfVersion11(t testing.TB) [][]byte {
 	return append(commands,
 		s.Append(nil),
 		sign(shop, begin(opRelatives)),
-		Reply{Open: true, Stream: shop, Report: stuck.Report, Forgotten: true}.encode(),
+		Reply{Open: true, Stream: shop, Report: stuck.Report}.encode(),
 		encodeFingerprint(15),
 		begin(opProbe),
 		encodeWholeList(),
+		encodeLastFingerprint(16),
+		sign(shop, encodeSearch(17)),
 	)
 }
 
