@@ -44,7 +44,7 @@ func (m *Manager) informed(a address) *replica {
 
 	l := r.Lead.Load()
 	left := l.Role == raftlog.RoleResigned || l.Role == raftlog.RoleRemoved
-	notReached := l.Role == raftlog.RoleObserver && !l.Heard
+	notReached := l.Role == raftlog.RoleObserver && l.FirstTerm == 0
 	if left || notReached {
 		return nil
 	}

@@ -63,7 +63,8 @@ type Leadership struct {
 	Failed error             // why the replica has stopped, or nil
 	Conf   storage.Index     // index of the configuration entry
 	Since  time.Time         // when Role or Term last changed
-	Heard  bool              // Leader has been known since the replica was opened
+	// FirstTerm is the term of the first leader that the replica has known since it was opened, or 0.
+	FirstTerm storage.Term
 	// Learners is set if the configuration is joint or has learners.
 	Learners bool
 }

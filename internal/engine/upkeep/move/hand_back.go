@@ -36,7 +36,7 @@ func (mv *Mover) handBack() time.Duration {
 	misplaced = slices.DeleteFunc(misplaced, func(p ledPartition) bool { return mv.flaps.Has(p.node) })
 
 	mv.lastHandBack = now
-	chosen := handBacks(misplaced, max(handBackAtOnce, min(len(misplaced)/handBackShare, maxHandBacks)))
+	chosen := handBacks(misplaced, max(handBackAtOnce, len(misplaced)/handBackShare))
 	errs := make([]error, len(chosen))
 	var group sync.WaitGroup
 	for i, p := range chosen {
@@ -115,6 +115,7 @@ func (mv *Mover) misplaced() []ledPartition {
 		p := ledPartition{
 			Address:       r.Address,
 			led:           now.Sub(lead.Since),
+			first:         lead.Term == lead.FirstTerm,
 			preferred:     first.Replica,
 			node:          first.Node,
 			stays:         true,
@@ -126,7 +127,7 @@ func (mv *Mover) misplaced() []ledPartition {
 		if at, ok := mv.failed[r.Address]; ok {
 			p.failed = max(now.Sub(at), 1)
 		}
-		if !p.busy && p.led >= ledFor {
+		if !p.busy && p.settled() {
 			p.observe(r.Group.Status())
 		}
 		all = append(all, p)

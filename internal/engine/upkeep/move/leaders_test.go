@@ -1,6 +1,7 @@
 package move
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -47,4 +48,22 @@ func TestHandBacks(t *testing.T) {
 	require.Equal(t, []uint32{2, 5, 8, 1}, order, "a few at a time, the longest first")
 	require.Equal(t, uint32(0), many[0].Partition, "the argument is left as it was")
 	require.Empty(t, handBacks(nil, 4))
+}
+
+func TestLeadershipsWonAtAStartReturnTogether(t *testing.T) {
+	for name, c := range map[string]struct {
+		first      bool
+		led        time.Duration
+		partitions int
+		want       int
+	}{
+		"after a start":               {true, ledAtStartFor, 100, 100},
+		"during the first writes":     {true, ledAtStartFor - 1, 100, 0},
+		"too many for one pass":       {true, ledAtStartFor, 1000, maxHandBacks},
+		"to a node that returns late": {true, ledFor, 100, handBackAtOnce},
+		"taken over from another":     {false, ledFor - 1, 100, 0},
+	} {
+		p := ledPartition{led: c.led, first: c.first, stays: true, voter: true}
+		require.Len(t, handBacks(slices.Repeat([]ledPartition{p}, c.partitions), handBackAtOnce), c.want, name)
+	}
 }
