@@ -292,16 +292,17 @@ func (c *catchUp) schedule() {
 	cfg := &c.loop.h.cfg
 	now := time.Now()
 	window := int(cfg.MaxCatchUpBytes) / max(2, len(c.peers))
-	limit := window / batchesPerWindow
-	if c.pacer.active(now) {
-		limit = min(limit, max(c.pacer.credit, int(cfg.MaxMessageBytes)/2)) // avoid bursts
-	}
+	allowance := c.pacer.allowance(now, window)
+
+	// While catch-up is paced, its batches are small, so that they make no bursts.
+	limit := max(allowance/batchesPerWindow, c.pacer.credit, int(cfg.MaxMessageBytes)/2)
+	limit = min(limit, window/batchesPerWindow)
 
 	for _, p := range c.peers {
 		if p.reading || len(p.queue) == 0 || p.inflight+limit > window {
 			continue
 		}
-		if !now.Before(c.pacer.next) || p.queue[0].urgent {
+		if !now.Before(c.pacer.next) || p.inflight < allowance || p.queue[0].urgent {
 			c.startBatch(p, limit, now)
 		}
 	}

@@ -2,8 +2,11 @@ package raftlog
 
 import "time"
 
-// Catch-up competes with new writes for the disk, the network and the processor. It runs at full speed
-// until those writes suffer, is then paced for a while, and tries full speed again.
+// Catch-up competes with new writes for the disk, the network and the processor. It may always use a
+// base rate. Beyond that rate it may have an allowance of bytes in flight, which doubles while those writes do not
+// suffer. Once they do, it has no allowance for a while, and then starts again with a small one.
+//
+// The allowance is a size and not a rate, because the size bounds the queue in which a write can wait.
 //
 // A node times its writes from their append to their commit. That covers all three resources, and also
 // the groups that the node only follows, whose commits wait for its acknowledgement.
@@ -19,7 +22,7 @@ const (
 	paceAfterWrite = time.Second
 )
 
-// pacer limits the rate of catch-up while the node's new writes suffer.
+// pacer limits the speed of catch-up while the node takes new writes.
 type pacer struct {
 	window    int // Config.MaxCatchUpBytes
 	credit    int // bytes allowed by new writes, at most window
@@ -46,7 +49,19 @@ func (p *pacer) wrote(now time.Time, bytes int) {
 
 // active reports whether catch-up is paced.
 func (p *pacer) active(now time.Time) bool {
-	return now.Before(p.harm.until) && now.Sub(p.lastWrite) < paceAfterWrite
+	return p.harm.doublings < maxDoublings && now.Sub(p.lastWrite) < paceAfterWrite
+}
+
+// allowance returns the bytes in flight to a node below which a batch need not wait for the base rate.
+// It is a part of the node's window.
+func (p *pacer) allowance(now time.Time, window int) int {
+	switch {
+	case !p.active(now):
+		return window
+	case p.harm.holds(now):
+		return 0
+	}
+	return window >> (maxDoublings - p.harm.doublings)
 }
 
 // sent accounts for a batch that started at the given time.
@@ -57,7 +72,8 @@ func (p *pacer) sent(started time.Time, bytes int) {
 		return
 	}
 
-	if p.next.Before(started) {
+	// Batches within the allowance leave no debt, which would stop catch-up during the next hold.
+	if p.next.Before(started) || !p.harm.holds(started) {
 		p.next = started
 	}
 	seconds := float64(bytes-free) / float64(p.window) / pacedWindowsPerSecond
@@ -113,6 +129,7 @@ func (c *catchUp) tick() {
 	switch harm := &c.pacer.harm; {
 	case writes.count == 0:
 	case len(c.peers) == 0:
+		c.pacer.lastWrite = time.Now() // so that the first batches of a catch-up are paced too
 		harm.learn(time.Now(), writes, c.loop.h.cfg.Tick)
 	default:
 		harm.judge(time.Now(), writes, c.loop.h.cfg.Tick)
@@ -123,20 +140,33 @@ const (
 	// noticeableDelay is the added latency from which writes suffer even if they are rare.
 	noticeableDelay = 25 * time.Millisecond
 
-	// Pacing lasts for firstHold after writes have suffered, which may have been by chance. Each
-	// attempt at full speed that soon fails makes it holdGrowth times as long, up to longestHold.
+	// maxDoublings takes the allowance from its first size, which is one message by default, to the whole window.
+	maxDoublings = 4
+
+	// Catch-up is held at its base rate for firstHold after writes have suffered, which may have been by chance.
+	// Each attempt to go faster that soon fails makes the hold holdGrowth times as long, up to longestHold.
 	firstHold   = 200 * time.Millisecond
 	holdGrowth  = 4
 	longestHold = 15 * time.Second
 )
 
-// A harmWatch decides for how long catch-up is paced. It reads no clock.
+// A harmWatch decides when catch-up is held at its base rate, and when its allowance doubles. It reads no clock.
 type harmWatch struct {
 	// usual is the latency of writes without catch-up, or 0 if it is unknown. An estimate that is too
 	// low only slows catch-up down, so it falls at once and rises slowly.
 	usual time.Duration
-	hold  time.Duration // of the latest pacing; 0 before the first
-	until time.Time     // monotonic; the end of that pacing
+	hold  time.Duration // the length of the latest hold; 0 before the first
+	until time.Time     // monotonic; the end of that hold
+
+	doublings int       // of the allowance, since the catch-up began or was last held
+	doubled   time.Time // monotonic; the latest of them
+}
+
+func (h *harmWatch) holds(now time.Time) bool { return now.Before(h.until) }
+
+// sinceRaise returns for how long the allowance has had its size. It is negative during a hold.
+func (h *harmWatch) sinceRaise(now time.Time) time.Duration {
+	return min(now.Sub(h.until), now.Sub(h.doubled))
 }
 
 // learn takes the writes of a period without catch-up.
@@ -145,8 +175,10 @@ func (h *harmWatch) learn(now time.Time, writes writeTimes, period time.Duration
 		h.usual = writes.mean()
 	}
 	h.usual = min(writes.mean(), h.usual+h.usual/8)
+	h.doublings = 0
+	h.doubled = now
 
-	// A busy node has little to spare, so a catch-up that begins now is paced at first.
+	// A busy node has little to spare, so a catch-up that begins now is held at first.
 	if writes.busy(period) && h.until.Before(now.Add(firstHold)) {
 		h.hold = firstHold
 		h.until = now.Add(firstHold)
@@ -160,15 +192,21 @@ func (h *harmWatch) judge(now time.Time, writes writeTimes, period time.Duration
 	delay := writes.mean() - h.usual
 	lowersRate := writes.busy(period) && delay > h.usual/2
 	if !lowersRate && delay <= noticeableDelay {
+		// Writes that began before the last raise say nothing about it.
+		if h.doublings < maxDoublings && h.sinceRaise(now) >= period+writes.mean() {
+			h.doublings++
+			h.doubled = now
+		}
 		return
 	}
 
-	switch unpaced := now.Sub(h.until); {
-	case unpaced < 0: // it is still paced
-	case unpaced < max(h.hold, time.Second):
+	switch lasted := h.sinceRaise(now); {
+	case lasted < 0: // it is still held
+	case lasted < max(h.hold, time.Second):
 		h.hold = min(holdGrowth*h.hold, longestHold)
 	default:
 		h.hold = firstHold
 	}
 	h.until = now.Add(h.hold)
+	h.doublings = 0
 }

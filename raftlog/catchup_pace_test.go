@@ -18,6 +18,7 @@ import (
 type uplink struct {
 	raftlog.Sender
 	bytesPerSecond int
+	distance       time.Duration // the delay of each frame once it is sent
 
 	mu   sync.Mutex
 	free time.Time // when the last frame has been sent
@@ -30,7 +31,7 @@ func (u *uplink) Send(to raftlog.NodeID, class uint8, frame []byte) {
 		u.free = now
 	}
 	u.free = u.free.Add(time.Duration(len(frame)) * time.Second / time.Duration(u.bytesPerSecond))
-	time.AfterFunc(time.Until(u.free), func() { u.Sender.Send(to, class, frame) })
+	time.AfterFunc(time.Until(u.free)+u.distance, func() { u.Sender.Send(to, class, frame) })
 }
 
 // The base rate of a paced catch-up is 64 KiB/s here, so the backlog takes 6 s if it is paced throughout.
@@ -45,6 +46,7 @@ const (
 // A catchUpLoad describes the writes beside a catch-up.
 type catchUpLoad struct {
 	link      int           // bytes per second
+	distance  time.Duration // one way
 	bytes     int           // of each write
 	pause     time.Duration // after each write
 	elsewhere bool          // the writes go to a group that the sender of the backlog only follows
@@ -56,7 +58,7 @@ func (load catchUpLoad) run(t *testing.T) (took time.Duration, before, during []
 		const behind, other = raftlog.MetadataGroup + 1, raftlog.MetadataGroup + 2
 		c, lagging := startLagging(t, 3, 0, func(cfg *raftlog.Config) {
 			cfg.MaxCatchUpBytes = pacedWindow
-			cfg.Sender = &uplink{Sender: cfg.Sender, bytesPerSecond: load.link}
+			cfg.Sender = &uplink{Sender: cfg.Sender, bytesPerSecond: load.link, distance: load.distance}
 		})
 		for i := range pacedBacklog >> 11 {
 			c.mustPropose(behind, fmt.Sprintf("%2000d", i))
@@ -88,7 +90,8 @@ func (load catchUpLoad) run(t *testing.T) (took time.Duration, before, during []
 
 	slices.Sort(before)
 	slices.Sort(during)
-	t.Logf("%v; median write %v before and %v during it", took, before[len(before)/2], during[len(during)/2])
+	t.Logf("%v; median write %v before and %v during it, at worst %v",
+		took, before[len(before)/2], during[len(during)/2], slices.Max(during))
 	return took, before, during
 }
 
@@ -124,6 +127,31 @@ func TestCatchUpIsPacedWhileWritesSuffer(t *testing.T) {
 			// A paced write waits for at most one message of the backlog, which takes 8 ms.
 			require.Less(t, during[len(during)*3/4], before[len(before)/2]+10*time.Millisecond)
 		})
+	}
+}
+
+// A full window would delay a write by 330, 125 and 60 ms on these links.
+func TestCatchUpFindsTheLimitOfALinkWithoutASpike(t *testing.T) {
+	for _, link := range []int{thinLink * 3 / 8, thinLink, 2 * thinLink} {
+		for _, distance := range []time.Duration{0, 20 * time.Millisecond} {
+			for _, pause := range []time.Duration{10 * time.Millisecond, 100 * time.Millisecond} {
+				t.Run(fmt.Sprint(link, distance, pause), func(t *testing.T) {
+					_, before, during := catchUpLoad{link: link, distance: distance, bytes: 1, pause: pause}.run(t)
+
+					// The last step that went unnoticed was doubled, and one more message may have been in flight.
+					message := time.Duration(2<<10) * time.Second / time.Duration(link)
+					require.Less(t, slices.Max(during), slices.Max(before)+2*25*time.Millisecond+message)
+				})
+			}
+		}
+	}
+}
+
+// A small window is slow on a long link, so it must grow. The base rate would take 6 s.
+func TestCatchUpReachesFullSpeedOnALongFastLink(t *testing.T) {
+	for _, pause := range []time.Duration{10 * time.Millisecond, 100 * time.Millisecond} {
+		took, _, _ := catchUpLoad{link: fastLink, distance: 10 * time.Millisecond, bytes: 1, pause: pause}.run(t)
+		require.Less(t, took, 1500*time.Millisecond)
 	}
 }
 
