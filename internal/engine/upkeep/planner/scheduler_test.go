@@ -26,7 +26,7 @@ func TestThePlannerHurriesOnlyWhileItAddsReplicasCheaply(t *testing.T) {
 	}
 }
 
-func TestASingleNodeKeepsItsReplicasUntilAnotherVotes(t *testing.T) {
+func TestWhenASingleNodeAwaitsASecondVoter(t *testing.T) {
 	for name, tc := range map[string]struct {
 		voters        []raftlog.ReplicaID
 		first, joiner metastore.Liveness
@@ -44,4 +44,14 @@ func TestASingleNodeKeepsItsReplicasUntilAnotherVotes(t *testing.T) {
 		members := []metastore.Member{{Replica: 1, Liveness: tc.first}, {Replica: 2, Liveness: tc.joiner}}
 		require.Equal(t, tc.want, awaitsSecondVoter(raftlog.ConfState{Voters: tc.voters}, members), name)
 	}
+}
+
+func TestTheWaitForAVoteStartsAgainWithEachNewMember(t *testing.T) {
+	var memo planMemo
+	now := time.Now()
+	members := []metastore.Member{{Node: 1}, {Node: 2}, {Node: 3}}
+
+	require.Equal(t, voteWait, memo.voteWaitLeft(members[:2], now))
+	require.Zero(t, memo.voteWaitLeft(members[:2], now.Add(voteWait)))
+	require.Equal(t, voteWait, memo.voteWaitLeft(members, now.Add(voteWait)))
 }
