@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -33,19 +34,34 @@ func TestTheCommandUsesTheTokenFileOfItsContainer(t *testing.T) {
 	mustRun(t, "", "members", "-http", node.URL)
 	require.Equal(t, "own-0123456789abcdef", <-got)
 
-	t.Setenv(tokenFileVariable, filepath.Join(dir, "missing"))
+	mustRun(t, "", "members", "-http", node.URL, "-api-token-file", filepath.Join(dir, "given"))
+	require.Equal(t, "given-0123456789abcdef", <-got)
+}
+
+func TestAnUnreadableTokenFileFailsOnlyCommandsThatNeedAToken(t *testing.T) {
+	var needsToken atomic.Bool
+	node := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		if needsToken.Load() {
+			w.WriteHeader(http.StatusUnauthorized)
+		}
+		_, _ = io.WriteString(w, `{"error":"no token","outcome":"refused"}`)
+	}))
+	defer node.Close()
+
+	t.Setenv(tokenFileVariable, filepath.Join(t.TempDir(), "missing"))
+	mustRun(t, "", "members", "-http", node.URL)
+
+	needsToken.Store(true)
 	code, _, errs := runHere(t.Context(), nil, "members", "-http", node.URL)
 	require.NotZero(t, code)
 	require.Contains(t, errs, tokenFileVariable)
-
-	mustRun(t, "", "members", "-http", node.URL, "-api-token-file", filepath.Join(dir, "given"))
-	require.Equal(t, "given-0123456789abcdef", <-got)
+	require.Contains(t, errs, "cannot read it")
 }
 
 func TestTheTokenFileOfTheContainerIsOnlyForItsOwnMachine(t *testing.T) {
 	t.Setenv(tokenFileVariable, filepath.Join(t.TempDir(), "missing"))
 
 	var creds client.Credentials
-	require.NoError(t, addOwnToken(&creds, []string{"other.invalid:8101"}), "the file is not needed")
+	addOwnToken(&creds)
 	require.True(t, creds.LocalOnly)
 }
