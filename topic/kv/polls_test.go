@@ -33,7 +33,7 @@ type crowd struct {
 	reader user
 
 	requests atomic.Int64
-	stickOne atomic.Bool // the next request gets no response
+	stick    atomic.Int64 // so many of the next requests get no response
 }
 
 type crowdTransport struct {
@@ -44,7 +44,7 @@ type crowdTransport struct {
 func (t crowdTransport) Call(ctx context.Context, to, method string, req []byte) ([]byte, error) {
 	if _, id, _, _ := wire.DecodeAddress(req); method == "topic.request" && ext.ID(id) == ext.Stores {
 		t.crowd.requests.Add(1)
-		if t.crowd.stickOne.Swap(false) {
+		if t.crowd.stick.Add(-1) >= 0 {
 			<-ctx.Done()
 			return nil, ctx.Err()
 		}
@@ -167,7 +167,7 @@ func TestWatchersOfOtherKeysOrRevisionsGetTheirOwnChanges(t *testing.T) {
 func TestAStuckPollHoldsUpOneWatcher(t *testing.T) {
 	withCrowd(t, func(c *crowd) {
 		all := c.watch(watchers, "a", 0)
-		c.stickOne.Store(true)
+		c.stick.Store(1)
 		c.put("a", "1")
 		c.put("a", "2")
 
@@ -181,6 +181,21 @@ func TestAStuckPollHoldsUpOneWatcher(t *testing.T) {
 
 		virtual.Sleep(10 * time.Second)
 		c.allSaw(all, "a=1", "a=2")
+	})
+}
+
+func TestANewWatcherDoesNotWaitForTheStuckPollsOfOthers(t *testing.T) {
+	withCrowd(t, func(c *crowd) {
+		old := c.watch(4, "a", 0)
+
+		// Both of the polls that they share next are stuck.
+		c.stick.Store(2)
+		first := c.put("a", "1")
+		fresh := c.watch(1, "a", first)
+		c.put("a", "2")
+
+		c.allSaw(fresh, "a=2")
+		c.allSaw(old[:1], "a=1")
 	})
 }
 

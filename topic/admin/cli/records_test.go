@@ -133,3 +133,23 @@ func TestTheCostOfReadingAPartitionDoesNotGrowWithTheOthers(t *testing.T) {
 	o.out("offsets -topic others") // waits for their elections
 	require.Less(t, testing.AllocsPerRun(50, read), alone+100)
 }
+
+func TestCommandsThatPrintRecordsNameAWrongPrefix(t *testing.T) {
+	// An application often serves its front page for every path that it does not know.
+	for _, page := range []string{"<html>shop</html>", "<html>\nshop\n</html>\n"} {
+		var requests atomic.Int64
+		shop := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			requests.Add(1)
+			_, _ = io.WriteString(w, page)
+		}))
+		defer shop.Close()
+
+		for _, command := range []string{"scan", "consume"} {
+			requests.Store(0)
+			code, _, errs := runHere(t.Context(), nil, command, "-topic", "orders", "-http", shop.URL+"/wrong", "-timeout", "2s")
+			require.NotZero(t, code)
+			require.Contains(t, errs, "check the prefix in -http", "%s of %q", command, page)
+			require.LessOrEqual(t, requests.Load(), int64(2), "one for the offsets, and no second attempt at the records")
+		}
+	}
+}
