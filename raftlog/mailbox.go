@@ -139,7 +139,9 @@ func (m *mailbox) takeDue(shards []*shard) {
 	for i, s := range shards {
 		in := &m.mu.filled.shards[i]
 		if len(s.due) == 0 {
-			s.due, in.due = in.due, s.due
+			empty := s.due // its array is reused
+			s.due = in.due
+			in.due = empty
 		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"slices"
 	"sync/atomic"
 
@@ -41,13 +42,8 @@ func (s *steleSubject) Tail(ctx context.Context, deliver func([]byte)) error {
 		return err
 	}
 	defer reader.Close()
-	for record, err := range reader.Records(ctx) {
-		if err != nil {
-			return err
-		}
-		deliver(record.Value)
-	}
-	return errors.New("reader ended")
+
+	return deliverAll(reader.Records(ctx), func(r stele.TopicRecord) { deliver(r.Value) })
 }
 
 func (s *steleSubject) Follow(ctx context.Context, deliver func([]byte)) error {
@@ -57,11 +53,16 @@ func (s *steleSubject) Follow(ctx context.Context, deliver func([]byte)) error {
 	}
 	defer reader.Close()
 
-	for record, err := range reader.Records(ctx) {
+	return deliverAll(reader.Records(ctx), func(r stele.ReadRecord) { deliver(r.Value) })
+}
+
+// deliverAll passes on the records of a reader until that fails.
+func deliverAll[R stele.TopicRecord | stele.ReadRecord](records iter.Seq2[R, error], deliver func(R)) error {
+	for record, err := range records {
 		if err != nil {
 			return err
 		}
-		deliver(record.Value)
+		deliver(record)
 	}
 	return errors.New("reader ended")
 }
