@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
@@ -11,6 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/engine/machine/queuestate"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
 )
 
 // A worker needs a quorum write for each lease, which takes longer than a short job does. A worker whose jobs are
@@ -23,7 +25,8 @@ import (
 //     but it dead-letters neither, and they run singly from then on.
 //   - Neither job is held for longer than maxHold while the other runs. The second is then released to all workers,
 //     or the first is acknowledged.
-//   - The second job starts within aheadWindow of the request for it, or not at all. Pause waits that long.
+//   - The second job starts within aheadWindow of the request for it, or not at all. Pause, Cancel, Replay and
+//     the deletion of the queue wait that long.
 const (
 	// A worker asks for pairs after shortStreak jobs in a row that succeeded within shortJob.
 	shortJob    = 10 * time.Millisecond
@@ -136,11 +139,76 @@ func fitAhead(candidates []queuestate.Candidate, limit, ahead int) []queuestate.
 	return candidates
 }
 
-// awaitAhead returns once no worker can start a job that it has leased ahead from a paused queue of this
-// partition. The partition had stored the pause by a monotonic time.
-//
-// The state does not tell those jobs from running ones, so it waits while a paused queue has any leases.
-func (s *server) awaitAhead(ctx context.Context, paused time.Time) error {
+// A pairedLease is a response that had jobs ahead. Only the worker knows which of its jobs those are.
+type pairedLease struct {
+	queue, generation queuestate.Token
+	first, last       storage.Offset
+	chosen            time.Time // monotonic; later than the request was sent
+}
+
+// revoked reports whether the queue has since been replayed or deleted.
+func (l pairedLease) revoked(st *queuestate.State) bool {
+	q, err := st.Queue(l.queue)
+	return err != nil || q.Generation != l.generation
+}
+
+// pairedLeases holds those of the last aheadWindow. A cancellation, replay or deletion removes leases from the
+// state, which then no longer shows that a worker may hold them. It is safe for concurrent use.
+type pairedLeases struct {
+	mu     sync.Mutex
+	recent []pairedLease // oldest first
+}
+
+func (p *pairedLeases) add(l pairedLease) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	for len(p.recent) > 0 && l.chosen.Sub(p.recent[0].chosen) >= aheadWindow {
+		p.recent = p.recent[1:]
+	}
+	p.recent = append(p.recent, l)
+}
+
+// startsWithin returns for how long a job of the matching leases can still start. It is 0 or less if none can.
+func (p *pairedLeases) startsWithin(matches func(pairedLease) bool) time.Duration {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	for _, l := range slices.Backward(p.recent) {
+		if matches(l) {
+			return aheadWindow - time.Since(l.chosen)
+		}
+	}
+	return 0
+}
+
+// awaitCanceled returns once no worker can start a job that has been canceled, and that it may have leased ahead.
+func (s *server) awaitCanceled(ctx context.Context, queue queuestate.Token, job storage.Offset) error {
+	left := s.paired.startsWithin(func(l pairedLease) bool { return l.queue == queue && l.first <= job && job <= l.last })
+	if left > 0 && clock.Sleep(ctx, left, nil) != nil {
+		return raftlog.UnknownCause(ctx)
+	}
+	return nil
+}
+
+// awaitAhead returns once no worker can start a job that it has leased ahead from this partition, if the queue
+// has been paused, replayed or deleted. The partition had stored that change by a monotonic time.
+func (s *server) awaitAhead(ctx context.Context, changed time.Time) error {
+	var left time.Duration
+	s.view(func(st *queuestate.State) {
+		left = s.paired.startsWithin(func(l pairedLease) bool { return l.revoked(st) })
+	})
+	if left > 0 {
+		if err := clock.Sleep(ctx, left, nil); err != nil {
+			return raftlog.Retry(err)
+		}
+	}
+	return s.awaitPaused(ctx, changed)
+}
+
+// awaitPaused is awaitAhead for the paused queues, whose leases last. The state does not tell the jobs ahead from
+// running ones, so it waits while a paused queue has any leases.
+func (s *server) awaitPaused(ctx context.Context, paused time.Time) error {
 	hasLeases := func(q *queuestate.Queue) bool { return q.Paused && q.Counts(0).Leased > 0 }
 	for {
 		changed := s.leader.Changed()

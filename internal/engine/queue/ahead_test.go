@@ -3,6 +3,7 @@ package queue_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -238,6 +239,67 @@ func TestNoJobAheadStartsOncePauseHasReturned(t *testing.T) {
 			})
 		}
 	}
+}
+
+// revocations are the calls that take a job away from its worker.
+var revocations = map[string]func(f *fixture, partition uint32, job stele.Offset) error{
+	"cancel": func(f *fixture, p uint32, job stele.Offset) error { return errOf(f.q.Cancel(f.ctx, p, job)) },
+	"replay": func(f *fixture, _ uint32, _ stele.Offset) error { return f.q.Replay(f.ctx, stele.FromEnd()) },
+	"delete": func(f *fixture, _ uint32, _ stele.Offset) error { return f.node.DeleteQueue(f.ctx, "tasks", "q") },
+}
+
+// workUpTo starts a worker on a backlog, and returns when it begins a job, which takes 20 ms.
+func (f *fixture) workUpTo(partition uint32, job stele.Offset) *journal {
+	f.produce(partition, numbered(0, 12)...)
+	running := make(chan struct{})
+	j := new(journal)
+	f.work(1, j.handler(job, func() error {
+		close(running)
+		time.Sleep(20 * time.Millisecond)
+		return nil
+	}))
+
+	<-running
+	return j
+}
+
+func TestNoJobAheadStartsOnceItsRevocationHasReturned(t *testing.T) {
+	for name, revoke := range revocations {
+		for partition := range uint32(2) { // only the second learns of a change of the queue from another
+			t.Run(fmt.Sprint(name, partition), func(t *testing.T) {
+				withNode(t, stele.TopicConfig{Partitions: 2}, stele.QueueConfig{}, func(f *fixture, _ *topictest.Cluster) {
+					j := f.workUpTo(partition, firstOfPair)
+					began := time.Now()
+					require.NoError(f, revoke(f, partition, secondOfPair))
+					require.LessOrEqual(f, time.Since(began), 100*time.Millisecond)
+
+					started := j.len()
+					time.Sleep(time.Minute)
+					require.Equal(f, started, j.len())
+				})
+			})
+		}
+	}
+}
+
+func TestOnlyTheRevocationOfAJobAheadWaits(t *testing.T) {
+	for name, revoke := range revocations {
+		withNode(t, stele.TopicConfig{}, stele.QueueConfig{}, func(f *fixture, _ *topictest.Cluster) {
+			f.workUpTo(0, firstOfPair-1)
+			began := time.Now()
+			require.NoError(f, revoke(f, 0, firstOfPair-1))
+			require.Zero(f, time.Since(began), "%s of a single job", name)
+		})
+	}
+
+	withNode(t, stele.TopicConfig{}, stele.QueueConfig{}, func(f *fixture, _ *topictest.Cluster) {
+		f.workUpTo(0, firstOfPair)
+		began := time.Now()
+		f.ok(f.q.Cancel(f.ctx, 0, secondOfPair+1))
+		f.ok(f.node.CreateQueue(f.ctx, "tasks", "other", stele.QueueConfig{}))
+		require.NoError(f, f.node.DeleteQueue(f.ctx, "tasks", "other"))
+		require.Zero(f, time.Since(began), "changes beside a pair")
+	})
 }
 
 func TestAJobAheadThatArrivesAfterPauseDoesNotStart(t *testing.T) {

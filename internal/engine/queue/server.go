@@ -36,6 +36,7 @@ type server struct {
 	counts   letterCounts  // of partition 0
 	recount  chan struct{} // holds a token after settings have changed
 	outcomes outcomes
+	paired   pairedLeases
 
 	failed    notify.Signal // there are dead letters to relay
 	postponed notify.Signal // the parker may have work
@@ -106,7 +107,10 @@ func (s *server) Handle(ctx context.Context, body []byte) (response []byte, err 
 	case kindJobs:
 		return s.listJobs(ctx, queuestate.Stage(limit), op)
 	case queuestate.Cancel:
-		return s.cancel(ctx, op)
+		if response, err = s.cancel(ctx, op); err != nil {
+			return nil, err
+		}
+		return response, s.awaitCanceled(ctx, op.Queue, op.Items[0].Offset)
 	case queuestate.Update:
 		return s.update(ctx, &request{format: format, limit: limit, op: op})
 	case kindLetters:

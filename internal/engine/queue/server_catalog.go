@@ -88,7 +88,8 @@ func (s *server) sendCatalog(ctx context.Context, p uint32) bool {
 	return err == nil || errors.Is(err, topic.ErrLost)
 }
 
-// storeCatalog serves queuestate.Sync. The catalog may pause a queue, so it also waits for the jobs leased ahead.
+// storeCatalog serves queuestate.Sync. The catalog may pause, replay or delete a queue, so it also waits for the
+// jobs leased ahead.
 func (s *server) storeCatalog(ctx context.Context, r *request) error {
 	var known bool
 	s.view(func(st *queuestate.State) { known = st.Revision.Compare(r.op.Token) >= 0 })

@@ -343,6 +343,16 @@ func (c *committer) choose(r *request) error {
 		r.chosen[i] = ch.item
 		r.records[i] = data[ch.from:ch.to]
 	}
+
+	if len(choices) > r.limit {
+		c.paired.add(pairedLease{
+			queue:      def.ID,
+			generation: def.Generation,
+			first:      r.chosen[0].Offset,
+			last:       r.chosen[len(choices)-1].Offset,
+			chosen:     time.Now(),
+		})
+	}
 	return nil
 }
 
