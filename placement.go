@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic"
@@ -92,8 +91,7 @@ func (n *Node) MoveReplica(ctx context.Context, of TopicPartition, from, to stri
 // removed in the background while the topic stays available; [Node.DescribeTopic]
 // shows the progress. It may be repeated after any error.
 //
-// Errors are *InvalidError, [ErrTopicNotFound] and, below version 4,
-// *ClusterVersionError.
+// Errors are *InvalidError and [ErrTopicNotFound].
 //
 // A replica is removed only once the remaining ones have a quorum.
 //
@@ -145,48 +143,29 @@ func (n *Node) TransferLeadership(ctx context.Context, of TopicPartition, to str
 	return p.topics.TransferLeadership(ctx, of, m.Node)
 }
 
-const (
-	// placementWait is how long CreateTopic waits for a new cluster's version and zones.
-	placementWait = 10 * time.Second
-	// zoneWait is how long after its start a node expects members to announce zones.
-	zoneWait = 5 * time.Second
-)
+// zoneWait is how long after its start a node expects members to announce zones. Some may never have one.
+const zoneWait = 5 * time.Second
 
-// awaitPlacement delays the creation of a topic in a new cluster until the cluster has agreed
-// on its version and knows its zones. A topic created earlier would ignore zones, and its
-// default replica count would not rise as nodes join. The wait is optional, so it takes at most
-// half of the caller's time, and is not repeated once it has timed out in full.
-func (n *Node) awaitPlacement(ctx context.Context, p *parts, cfg TopicConfig) {
-	matters := n.cfg.Zone != "" || (cfg.Replicas == 0 && len(p.meta.Members()) < 3)
-	if !matters || n.client != nil || n.cfg.MaxVersion < since.Resizing || p.versionHeld.Load() {
-		return
-	}
-
-	wait := placementWait
-	if p.meta.ClusterVersion() > 1 { // some members may never have a zone
-		if wait = min(zoneWait, zoneWait-time.Since(p.opened)); wait <= 0 {
-			return
-		}
-	}
+// awaitZones delays the creation of a topic in a new cluster until the members have announced their zones. A topic
+// created earlier would ignore them. The wait is optional, so it takes at most half of the caller's time.
+func (n *Node) awaitZones(ctx context.Context, p *parts) {
+	wait := min(zoneWait, zoneWait-time.Since(p.opened))
 	if deadline, ok := ctx.Deadline(); ok {
 		wait = min(wait, time.Until(deadline)/2)
 	}
-	bounded, cancel := clock.CancelAfter(ctx, wait)
+	if n.cfg.Zone == "" || n.client != nil || wait <= 0 {
+		return
+	}
+
+	ctx, cancel := clock.CancelAfter(ctx, wait)
 	defer cancel()
 
-	p.steward.Wake()
-	lacksZone := func(m metastore.Member) bool { return n.cfg.Zone != "" && m.Zone == "" }
-	_, err := n.await(bounded, func(*parts) (<-chan struct{}, error) {
+	lacksZone := func(m metastore.Member) bool { return m.Zone == "" }
+	_, _ = n.await(ctx, func(*parts) (<-chan struct{}, error) {
 		_, changed := p.meta.Watch()
-		version := p.meta.ClusterVersion()
-		zonesPending := version >= since.Resizing && slices.ContainsFunc(p.meta.Members(), lacksZone)
-		if version <= 1 || zonesPending {
+		if slices.ContainsFunc(p.meta.Members(), lacksZone) {
 			return changed, ErrNotReady
 		}
 		return nil, nil
 	})
-
-	if err != nil && ctx.Err() == nil && wait == placementWait {
-		p.versionHeld.Store(true)
-	}
 }

@@ -58,7 +58,6 @@ func TestNextStep(t *testing.T) {
 		{"a standby that died since the mark", 3, at(4, 3, 3, metastore.Leaves, func(f *Facts, _ *Known) { dead(&f.Members[3]) }), zero, StepWait, raftlog.Change{}, "2 voters would be left"},
 		{"and it was forced", 3, at(4, 3, 3, metastore.LeavesForced, func(f *Facts, _ *Known) { dead(&f.Members[3]) }), zero, StepLeave, leave(3), ""},
 		{"it was forced, and a standby does not come", 3, at(4, 3, 3, metastore.LeavesForced, func(f *Facts, _ *Known) { f.Members[3].Abstains = true }), zero, StepLeave, leave(3), ""},
-		{"a cluster that does not know whether it was forced", 3, at(4, 3, 3, metastore.Leaves, func(f *Facts, _ *Known) { f.Version = 2; dead(&f.Members[3]) }), zero, StepLeave, leave(3), ""},
 		{"a learner that takes another one's vote", 3, at(4, 3, 3, metastore.Leaves, func(f *Facts, _ *Known) { f.Members[3].Liveness.Replaces = 2 }), zero, StepWait, raftlog.Change{}, "2 voters would be left"},
 		{"none was there: it was forced", 3, at(3, 3, 3, metastore.LeavesForced, none), zero, StepLeave, leave(3), ""},
 		{"another one is leaving", 4, at(4, 4, 4, metastore.Drains, func(f *Facts, _ *Known) { f.Members[2].Liveness.Departure = metastore.Leaves }), zero, StepWait, raftlog.Change{}, "2 voters would be left"},

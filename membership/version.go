@@ -16,9 +16,8 @@ const silentForVersion = 10 * time.Minute
 // command would diverge.
 //
 // A member is ignored if this leader has had neither a heartbeat nor a raft message from it for
-// ten minutes. Otherwise a lost member could never be replaced before version 2. If it returns
-// with an outdated build, it stops with an error. Raft contact counts because builds of version
-// 1 send no announcements.
+// ten minutes. Otherwise a lost member would hold the version back for ever. If it returns
+// with an outdated build, it stops with an error.
 //
 // If a new incarnation has requested to replace a member, its supported version counts as soon
 // as admit would allow the replacement. This avoids the ten-minute wait after a disk is lost.

@@ -25,6 +25,8 @@ import (
 // cluster runs nodes with real raft, journals and databases on simulated disks, over a network
 // with 1 ms latency.
 type cluster struct {
+	floor bool // the stores raise the version to OldestVersion; otherwise the test chooses it
+
 	t       *testing.T
 	genesis metastore.Genesis
 
@@ -100,6 +102,9 @@ func (c *cluster) tryStart(id raftlog.NodeID) (*node, error) {
 	}
 	config := metastore.Config{
 		Host: n.host, FS: fs, Dir: "data/meta/db", Node: id, Replica: replica, Genesis: c.genesis, Caller: n, Streamer: n,
+	}
+	if !c.floor {
+		metastore.WithoutFloor(&config)
 	}
 	if c.joins[id] {
 		config.Genesis.Members = nil
@@ -208,6 +213,7 @@ func TestNothingIsLostOrDoneTwiceThroughCrashes(t *testing.T) {
 func surviveCrashes(t *testing.T, seed uint64) {
 	r := rand.New(rand.NewPCG(seed, 3))
 	c := newCluster(t, 3, seed)
+	c.floor = true
 	for id := range c.disks {
 		c.start(id)
 	}
@@ -262,7 +268,7 @@ func surviveCrashes(t *testing.T, seed uint64) {
 		require.NoError(t, n.meta.Failed())
 		require.NoError(t, c.node(1).meta.Barrier(t.Context()), "seed %d", seed)
 		require.True(t, slices.Equal(c.node(1).meta.Members(), n.meta.Members()), "seed %d: %v", seed, id)
-		require.Equal(t, uint64(2), n.meta.ClusterVersion(), "seed %d: %v", seed, id)
+		require.Equal(t, uint64(metastore.OldestVersion), n.meta.ClusterVersion(), "seed %d: %v", seed, id)
 		require.Greater(t, len(n.meta.Members()), 5, "seed %d: %v", seed, id)
 	}
 }
@@ -276,7 +282,6 @@ func (c *cluster) changeMembers(i int) {
 			continue
 		}
 		nonce := raftlog.Nonce{100, byte(i)}
-		_ = n.meta.SetVersion(ctx, 2)
 		_, _ = n.meta.RecordHeartbeats(ctx, []metastore.Heartbeat{{Node: 1, Nonce: raftlog.Nonce{1}}, {Node: 2, Nonce: raftlog.Nonce{2}}})
 		if m, err := n.meta.Admit(ctx, metastore.Admission{Name: fmt.Sprint("new-", i), Nonce: nonce, Addr: "new:1", Newest: metastore.NewestCommand}); err == nil && i%2 == 0 {
 			_, _ = n.meta.MarkDead(ctx, []metastore.DeadMark{{Node: m.Node, Judged: m.Liveness.Stamp}})

@@ -26,8 +26,7 @@ func ceilMillis(d time.Duration) uint64 { return uint64((d + time.Millisecond - 
 // SetDeduplicationWindow changes the Config.DeduplicationWindow of topic incarnation i and
 // returns the topic. On success, the change is durable on a quorum. It may be repeated.
 //
-// Errors: ErrTopicNotFound, those of Topic.Refusal, *InvalidError, and *ClusterVersionError
-// below version 5.
+// Errors: ErrTopicNotFound, those of Topic.Refusal and *InvalidError.
 func (s *Store) SetDeduplicationWindow(ctx context.Context, i raftlog.Incarnation, window time.Duration) (Topic, error) {
 	if err := checkDeduplicationWindow(window); err != nil {
 		return Topic{}, err

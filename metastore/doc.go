@@ -28,9 +28,9 @@
 //
 // [raftlog.OutcomeOf] says whether a failed call may have taken effect; see "Errors".
 //
-// A new cluster has version 1, which lacks snapshots, moves and other later features. Package
-// membership raises the version, and adds and removes members. Without that package, call
-// [Store.SetVersion] on the leader once every node runs a build that supports the version.
+// A store that has caught up has at least the cluster version [OldestVersion]. Package membership raises
+// the version further, and adds and removes members. Without that package, call [Store.SetVersion] on
+// the leader once every node runs a build that supports the version.
 //
 // The file example_test.go creates a topic on three nodes. In example_restart_test.go, a restarted
 // node serves no assignment until it has caught up. Most of the other names serve the packages
@@ -114,8 +114,9 @@
 //
 // # Versions
 //
-// A cluster starts at version 1. The version is raised when every member supports the next one.
-// Until then, the cluster writes exactly the bytes that the older release writes.
+// A cluster starts at version 1. The stores raise it to [OldestVersion] as soon as a majority of the
+// voters supports that and no member refuses; see floor.go. It is raised further when every member
+// supports the next version. Until then, the cluster writes exactly the bytes that the older release writes.
 //
 // # Durability
 //
@@ -143,8 +144,8 @@
 //
 // # State hashes
 //
-// Replicas at the same index have the same state unless one is corrupt. From cluster version 3,
-// they compare hashes periodically and when a snapshot is requested:
+// Replicas at the same index have the same state unless one is corrupt. They
+// compare hashes periodically and when a snapshot is requested:
 //
 //	leader         commits hash(nonce) at index i
 //	every replica  hashes its state at exactly i, in the background
@@ -180,8 +181,8 @@
 // After a restart, the local state can be arbitrarily old. Until the store has caught up, looking
 // up a replica assignment returns [ErrUnavailable], and never "not found" or an outdated list. The
 // store has caught up once this process has made a recent linearizable read in the current term,
-// and has applied the log up to that read's index. From then on, the store always counts as caught
-// up.
+// has applied the log up to that read's index, and has reached [OldestVersion]. From then on, the store
+// always counts as caught up.
 //
 // By default, Topic, Topics, TopicByIncarnation, Members, Moves and Setting read the local state,
 // which may be out of date. Call [Store.Session] first to see this store's own changes, or
@@ -215,7 +216,8 @@
 // # Goroutines
 //
 //	name            started by       job                         ends on
-//	gate.run        Open             detects catching up         catching up, Close
+//	openGate        Open             detects catching up         catching up, Close
+//	raiseToFloor    openGate         proposes OldestVersion      catching up, Close
 //	fetchSnapshots  Open             installs snapshots          Close
 //	watchDatabase   Open             reports a database failure  the failure, Close
 //	followMembers   Open             updates the raft peers      Close

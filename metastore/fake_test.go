@@ -275,6 +275,7 @@ func randomMemberCommand(r *rand.Rand, state memView) command {
 type fakeCluster struct {
 	t       *testing.T
 	genesis Genesis
+	floor   uint64 // firstVersion by default, so that the test decides on every entry of the log
 
 	mu      sync.Mutex
 	entries []raftlog.Entry // starting at index 2
@@ -296,6 +297,8 @@ type fakeNode struct {
 	options raftlog.GroupOptions
 	clock   clock.Clock // nil means the system clock
 	newest  CommandType // 0 means NewestCommand
+	defers  bool        // Config.DeferFloor
+	older   bool        // like a release that has no floor
 
 	applying sync.Mutex
 
@@ -315,7 +318,7 @@ type fakeNode struct {
 }
 
 func newFakeCluster(t *testing.T, n int) *fakeCluster {
-	c := &fakeCluster{t: t, genesis: testGenesis(n), term: 1, nodes: map[raftlog.NodeID]*fakeNode{}}
+	c := &fakeCluster{t: t, genesis: testGenesis(n), floor: firstVersion, term: 1, nodes: map[raftlog.NodeID]*fakeNode{}}
 	t.Cleanup(c.close)
 	return c
 }
@@ -336,9 +339,13 @@ func (c *fakeCluster) startWith(node raftlog.NodeID, fs *simfs.FS, prepare func(
 	c.t.Helper()
 	n := &fakeNode{cluster: c, member: c.genesis.Members[node-1], moved: make(chan struct{}), results: map[raftlog.Index]raftlog.Result{}}
 	prepare(n)
+	floor := c.floor
+	if n.older {
+		floor = firstVersion
+	}
 	store, err := open(context.Background(), Config{
 		FS: fs, Dir: "db", Node: node, Replica: n.member.Replica, Genesis: c.genesis, Caller: n,
-		Clock: n.clock, Newest: n.newest,
+		Clock: n.clock, Newest: n.newest, floor: floor, DeferFloor: n.defers,
 	}, func(o raftlog.GroupOptions) (group, error) {
 		n.options, n.applied = o, o.State.Index
 		return n, nil

@@ -44,14 +44,22 @@ func newGate(g group, m *machine, c Config) *gate {
 	return gt
 }
 
-// run retries until the store has caught up or ctx ends. kick signals leader changes.
-func (g *gate) run(ctx context.Context, kick <-chan struct{}) {
+// openGate opens the gate once the local state is current and has reached the floor.
+func (s *Store) openGate() {
+	if s.gate.awaitCurrent(s.lifetime, s.kick) && s.awaitFloor() {
+		close(s.gate.open)
+	}
+}
+
+// awaitCurrent retries until the local state is as new as a leader's, and reports false if ctx
+// ends first. kick signals leader changes.
+func (g *gate) awaitCurrent(ctx context.Context, kick <-chan struct{}) bool {
 	for !g.try(ctx) {
 		if clock.Sleep(ctx, gateRetry, kick) != nil {
-			return
+			return false
 		}
 	}
-	close(g.open)
+	return true
 }
 
 // try performs one ReadIndex round and, while the round remains valid, waits for the state
@@ -81,9 +89,12 @@ func (g *gate) try(ctx context.Context) bool {
 		f.SinceRound = time.Since(confirmed)
 
 		ok, missing := f.caughtUp(g.contact)
+		if ok {
+			return true
+		}
 		g.note(missing)
-		if ok || !f.lacksOnlyApplied(g.contact) {
-			return ok
+		if !f.lacksOnlyApplied(g.contact) {
+			return false
 		}
 
 		select {

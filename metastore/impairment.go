@@ -8,7 +8,7 @@ import (
 )
 
 // Impairment is why a member gets no new replicas while others can take them.
-// The metadata leader sets and clears it, from cluster version 5 on.
+// The metadata leader sets and clears it.
 type Impairment uint8
 
 const (
@@ -56,8 +56,7 @@ func (l Liveness) TakesReplicas() bool {
 // SetImpairment records a member's impairment, which must not be NeverReached. It works
 // only on the metadata leader.
 //
-// Errors: ErrMemberNotFound, *RemovedError, *InvalidError, *raftlog.NotLeaderError, and
-// *ClusterVersionError below version 5.
+// Errors: ErrMemberNotFound, *RemovedError, *InvalidError and *raftlog.NotLeaderError.
 func (s *Store) SetImpairment(ctx context.Context, node raftlog.NodeID, i Impairment) error {
 	_, err := s.proposeAsLeader(ctx, setImpairment{node, i})
 	return err
@@ -95,8 +94,7 @@ func (c setImpairment) apply(t *tx) (any, error) {
 	return nil, nil
 }
 
-// AdmitUnreached is like Admit, but a new member starts as NeverReached. It requires
-// cluster version 5.
+// AdmitUnreached is like Admit, but a new member starts as NeverReached.
 func (s *Store) AdmitUnreached(ctx context.Context, a Admission) (Member, error) {
 	return s.admit(ctx, a, NeverReached)
 }

@@ -4,13 +4,11 @@ import (
 	"context"
 	"sync"
 
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 )
 
 // The methods below that record the leader's decisions or timestamps work only on the leader,
-// and return *raftlog.NotLeaderError at once elsewhere. All methods return *ClusterVersionError
-// below cluster version 2.
+// and return *raftlog.NotLeaderError at once elsewhere.
 
 // stamp returns the current time by this node's clock.
 func (s *Store) stamp() Stamp { return Stamp(max(s.config.Clock.Now().UnixMilli(), 1)) }
@@ -29,7 +27,7 @@ func (s *Store) admit(ctx context.Context, a Admission, i Impairment) (Member, e
 	plain := admit{a, s.stamp()}
 	var c command = plain
 	switch {
-	case a.Disposable && s.ClusterVersion() >= since.Disposal:
+	case a.Disposable:
 		c = admitDisposable{plain, i}
 	case i == NeverReached:
 		c = admitUnreached{plain}
@@ -82,8 +80,7 @@ func (s *Store) proposeBatch(ctx context.Context, c command) ([]error, error) {
 }
 
 // SetDeparture sets a member's departure to Stays, Drains or DrainsForced. It returns nil if
-// the value is unchanged. Use MarkLeaving for Leaves. From cluster version 3, DrainsForced
-// turns Leaves into LeavesForced.
+// the value is unchanged. Use MarkLeaving for Leaves. DrainsForced turns Leaves into LeavesForced.
 //
 // Errors: ErrMemberLeaving, *RemovedError, *InvalidError, and ErrMemberNotFound if no member
 // has both the node ID and the nonce.

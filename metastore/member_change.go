@@ -16,7 +16,7 @@ import (
 // member has since joined, left, died, returned or had one of those fields changed. Of several
 // callers that each find that one node can leave, only one therefore succeeds.
 //
-// Other errors are those of SetDeparture, and *ClusterVersionError below version 8.
+// Other errors are those of SetDeparture.
 func (s *Store) ChangeMember(ctx context.Context, seen []Member, to Member) error {
 	_, err := s.propose(ctx, changeMember{
 		To:         setDeparture{to.Node, to.Nonce, to.Liveness.Departure},

@@ -6,7 +6,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -25,7 +24,7 @@ func TestAChangeOfAMemberNeedsTheMembersThatItSaw(t *testing.T) {
 		leave := leaveAutomatically(v, 1)
 		require.ErrorAs(t, v.mustReject(t, leave), new(*ClusterVersionError))
 
-		v.mustApply(t, setVersion{since.Disposal}, between)
+		v.mustApply(t, setVersion{OldestVersion}, between)
 		require.ErrorIs(t, v.mustReject(t, leave), ErrStale, name)
 
 		leave = leaveAutomatically(v, 1)
@@ -37,7 +36,7 @@ func TestAChangeOfAMemberNeedsTheMembersThatItSaw(t *testing.T) {
 func TestOnlyADepartureThatNoOperatorTouchedStaysAutomatic(t *testing.T) {
 	for _, operator := range []bool{false, true} {
 		v := seeded(t, testGenesis(3))
-		v.mustApply(t, setVersion{since.Disposal}, admitNode(4))
+		v.mustApply(t, setVersion{OldestVersion}, admitNode(4))
 		v.mustApply(t, leaveAutomatically(v, 4))
 		if operator {
 			v.mustApply(t, setDeparture{4, raftlog.Nonce{4}, Drains})

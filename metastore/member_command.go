@@ -19,7 +19,7 @@ type Admission struct {
 	// if the name is free. Seen is that member's Liveness.Stamp at the time of the decision.
 	Replaces raftlog.NodeID
 	Seen     Stamp
-	// Disposable sets Liveness.Disposable. It is ignored below cluster version 8.
+	// Disposable sets Liveness.Disposable.
 	Disposable bool
 }
 

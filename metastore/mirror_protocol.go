@@ -2,7 +2,6 @@ package metastore
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -10,7 +9,6 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/codec"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -37,7 +35,8 @@ import (
 //
 // The last deleted ID is zero if the member has left topics out; see mirror_filter.go.
 //
-// A member refuses below cluster version 5, and names those that hold the version back.
+// A member of an older release refuses below cluster version 5, and names those that hold the
+// version back.
 const MethodPoll = "meta.mirror"
 
 const (
@@ -145,7 +144,7 @@ func decodeMirrorUpdate(b []byte) (*mirrorUpdate, error) {
 	u := &mirrorUpdate{}
 	d.Version(mirrorVersion)
 	if d.Bool() {
-		u.refusal = &ClusterVersionError{Needs: since.Mirrors, Has: d.Uvarint()}
+		u.refusal = &ClusterVersionError{Needs: OldestVersion, Has: d.Uvarint()}
 		for range d.Count(1) {
 			u.refusal.Behind = append(u.refusal.Behind, d.String(maxMemberName))
 		}
@@ -210,9 +209,6 @@ func (s *Store) ServePoll(ctx context.Context, request []byte, f PollFilter) ([]
 
 	if !s.AppliedCaughtUp() || s.Failed() != nil {
 		return nil, s.unavailable()
-	}
-	if low, ok := errors.AsType[*ClusterVersionError](s.Require(since.Mirrors)); ok {
-		return (&mirrorUpdate{refusal: low}).encode(), nil
 	}
 	if host := s.config.Host; host != nil && host.Stalled() > 0 { // it knows a leader, but applies nothing
 		return nil, raftlog.Retry(raftlog.ErrDiskStalled)

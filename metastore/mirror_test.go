@@ -129,7 +129,7 @@ func goldenMirrorUpdate() *mirrorUpdate {
 	}
 }
 
-var goldenMirrorRefusal = &mirrorUpdate{refusal: &ClusterVersionError{Needs: 5, Has: 4, Behind: []string{"b"}}}
+var goldenMirrorRefusal = &mirrorUpdate{refusal: &ClusterVersionError{Needs: OldestVersion, Has: 4, Behind: []string{"b"}}}
 
 func TestGoldenMirror(t *testing.T) {
 	q, err := decodeMirrorRequest(goldenMirrorRequest().encode())

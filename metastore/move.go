@@ -20,7 +20,7 @@ type MoveRequest struct {
 	Incarnation raftlog.Incarnation
 	Partition   uint32
 	Generation  uint64            // the partition's generation, as seen by the caller
-	To          raftlog.NodeID    // 0 only removes a surplus replica; requires cluster version 4
+	To          raftlog.NodeID    // 0 only removes a surplus replica
 	Remove      raftlog.ReplicaID // replica to replace, or 0 to only add one
 }
 
@@ -224,8 +224,7 @@ func (c cancelMove) apply(t *tx) (any, error) {
 // SetMoveStuck marks a move as stuck, or clears the mark. The move keeps its target and
 // generation. It works only on the metadata leader.
 //
-// Errors: ErrStale if the move has ended, ErrTopicNotFound, *raftlog.NotLeaderError, and
-// *ClusterVersionError below version 5.
+// Errors: ErrStale if the move has ended, ErrTopicNotFound and *raftlog.NotLeaderError.
 func (s *Store) SetMoveStuck(ctx context.Context, m Move, stuck bool) error {
 	_, err := s.proposeAsLeader(ctx, setMoveStuck{m.Incarnation, m.Partition, m.Generation, stuck})
 	return err

@@ -150,8 +150,7 @@ const maxZoneBytes = 255
 
 // SetZone sets a member's zone; an empty zone clears it.
 //
-// Errors: ErrMemberNotFound, *RemovedError, *InvalidError, and *ClusterVersionError
-// below version 4.
+// Errors: ErrMemberNotFound, *RemovedError and *InvalidError.
 func (s *Store) SetZone(ctx context.Context, node raftlog.NodeID, nonce raftlog.Nonce, zone string) error {
 	_, err := s.propose(ctx, setZone{node, nonce, zone})
 	return err

@@ -5,7 +5,6 @@ import (
 	"context"
 	"slices"
 
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -54,7 +53,8 @@ func (c placeAvoiding) apply(t *tx) (any, error) {
 
 // withAvoidance returns what the leader proposes for an encoded command that places partitions.
 func (s *Store) withAvoidance(ctx context.Context, data []byte) []byte {
-	if s.ClusterVersion() < since.AvoidedMembers || !s.group.Status().Role.IsLeader() {
+	// A node also leads before it has caught up, for members of an older release.
+	if s.ClusterVersion() < OldestVersion || !s.group.Status().Role.IsLeader() {
 		return data
 	}
 

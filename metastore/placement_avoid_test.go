@@ -11,7 +11,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -22,7 +21,7 @@ func makeDisposable(members []Member, node raftlog.NodeID) changeMember {
 // randomFleet returns a state with members of every kind, and some to avoid.
 func randomFleet(t *testing.T, r *rand.Rand) (v memView, a avoidance) {
 	g := testGenesis(1 + r.IntN(8))
-	v = seeded(t, g).atVersion(t, since.AvoidedMembers)
+	v = seeded(t, g).atVersion(t, OldestVersion)
 	for _, m := range g.Members {
 		v.mustApply(t, setZone{m.Node, m.Nonce, fmt.Sprint(r.IntN(3))})
 		if r.IntN(3) > 0 {
@@ -116,7 +115,7 @@ func TestTheLeaderNamesMembersToAvoidInEveryPlacement(t *testing.T) {
 			ctx := t.Context()
 			leader := c.nodes[1].store
 			leader.config.Avoid = func(context.Context) (stopping, recent []raftlog.NodeID) { return []raftlog.NodeID{3}, nil }
-			require.NoError(t, leader.SetVersion(ctx, since.AvoidedMembers))
+			require.NoError(t, leader.SetVersion(ctx, OldestVersion))
 
 			s := c.nodes[via].store
 			config := TopicConfig{Partitions: 4}
@@ -141,7 +140,7 @@ func TestTheLeaderNamesMembersToAvoidInEveryPlacement(t *testing.T) {
 }
 
 func TestPlacementKeepsItsCommandUnlessThereIsSomethingToAvoid(t *testing.T) {
-	for _, version := range []uint64{since.AvoidedMembers - 1, since.AvoidedMembers} {
+	for _, version := range []uint64{OldestVersion - 1, OldestVersion} {
 		inCluster(t, 2, func(t *testing.T, c *fakeCluster) {
 			s := c.nodes[1].store
 			require.NoError(t, s.SetVersion(t.Context(), version))
@@ -150,7 +149,7 @@ func TestPlacementKeepsItsCommandUnlessThereIsSomethingToAvoid(t *testing.T) {
 
 			_, err := s.propose(t.Context(), makeDisposable(s.Members(), 1))
 			require.NoError(t, err)
-			require.Equal(t, version == since.AvoidedMembers, typeOf(s.withAvoidance(t.Context(), data)) == typePlaceAvoiding)
+			require.Equal(t, version == OldestVersion, typeOf(s.withAvoidance(t.Context(), data)) == typePlaceAvoiding)
 
 			_, err = s.propose(t.Context(), makeDisposable(s.Members(), 2))
 			require.NoError(t, err)

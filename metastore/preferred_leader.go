@@ -13,7 +13,7 @@ import (
 // leadership, and works only on the metadata leader.
 //
 // Errors: ErrStale if the partition has changed or lacks the replica, ErrMovePending,
-// ErrTopicNotFound, ErrTopicDeleting, *raftlog.NotLeaderError, and *ClusterVersionError below version 8.
+// ErrTopicNotFound, ErrTopicDeleting and *raftlog.NotLeaderError.
 func (s *Store) PreferLeader(ctx context.Context, i raftlog.Incarnation, p Partition, leader raftlog.ReplicaID) error {
 	_, err := s.proposeAsLeader(ctx, preferLeader{i, p.Index, p.Generation, leader})
 	return err

@@ -6,7 +6,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -15,7 +14,7 @@ func TestPreferringALeaderReordersTheReplicas(t *testing.T) {
 	prefer := preferLeader{inc(1), 0, 0, 16}
 	require.ErrorAs(t, v.mustReject(t, prefer), new(*ClusterVersionError))
 
-	v.mustApply(t, setVersion{since.LeaderBalance}, prefer, prefer)
+	v.mustApply(t, setVersion{OldestVersion}, prefer, prefer)
 	p := newTx(v).partition(inc(1), 0)
 	require.Equal(t, []Assignment{{16, 3}, {15, 2}, {14, 1}}, p.Replicas)
 	require.Equal(t, []raftlog.ReplicaID{14, 15, 16}, p.FirstReplicas())

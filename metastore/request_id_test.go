@@ -8,7 +8,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/once"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -42,7 +41,7 @@ func addHour(c *TopicConfig) { c.Retention.Age += time.Hour }
 
 func TestConcurrentUpdatesAddUp(t *testing.T) {
 	// Without a request ID, the entry must apply as in the releases, which take it for a duplicate.
-	for version, want := range map[uint64]time.Duration{since.RequestIDs - 1: time.Hour, since.RequestIDs: 2 * time.Hour} {
+	for version, want := range map[uint64]time.Duration{OldestVersion - 1: time.Hour, OldestVersion: 2 * time.Hour} {
 		withTopic(t, version, func(t *testing.T, _ *fakeCluster, leader, follower *Store) {
 			topic, err := follower.UpdateTopic(t.Context(), inc(1), func(c *TopicConfig) {
 				if c.Retention.Age == 0 {
@@ -58,7 +57,7 @@ func TestConcurrentUpdatesAddUp(t *testing.T) {
 }
 
 func TestALeaderChangeFailsNoChangeWithARequestID(t *testing.T) {
-	withTopic(t, since.RequestIDs, func(t *testing.T, c *fakeCluster, _, follower *Store) {
+	withTopic(t, OldestVersion, func(t *testing.T, c *fakeCluster, _, follower *Store) {
 		c.loseResponse(func() { c.elect(3) })
 		topic, err := follower.UpdateTopic(t.Context(), inc(1), addHour)
 		require.NoError(t, err)
@@ -67,7 +66,7 @@ func TestALeaderChangeFailsNoChangeWithARequestID(t *testing.T) {
 }
 
 func TestAForgottenRequestIDLeavesTheOutcomeUnknown(t *testing.T) {
-	withTopic(t, since.RequestIDs, func(t *testing.T, c *fakeCluster, _, follower *Store) {
+	withTopic(t, OldestVersion, func(t *testing.T, c *fakeCluster, _, follower *Store) {
 		c.loseResponse(func() {
 			for id := range uint64(256) {
 				c.append(identified{once.NewTicket(id+1, uint64(c.last())), setReplicas{inc(1), 3}})
@@ -80,7 +79,7 @@ func TestAForgottenRequestIDLeavesTheOutcomeUnknown(t *testing.T) {
 }
 
 func TestARetriedTakeoverDoesNotFenceItsSuccessor(t *testing.T) {
-	withTopic(t, since.RequestIDs, func(t *testing.T, c *fakeCluster, _, follower *Store) {
+	withTopic(t, OldestVersion, func(t *testing.T, c *fakeCluster, _, follower *Store) {
 		c.loseResponse(func() { c.append(allocateProducer{Name: "billing", Token: [16]byte{2}}) })
 		_, _, err := follower.AllocateProducer(t.Context(), ProducerRequest{Name: "billing", Token: [16]byte{1}})
 		require.Equal(t, &ProducerFencedError{"billing", 0, 1}, err)
@@ -88,7 +87,7 @@ func TestARetriedTakeoverDoesNotFenceItsSuccessor(t *testing.T) {
 }
 
 func TestARefusalOfARequestIDIsFinal(t *testing.T) {
-	v := seeded(t, testGenesis(3)).atVersion(t, since.RequestIDs)
+	v := seeded(t, testGenesis(3)).atVersion(t, OldestVersion)
 	c := identified{once.NewTicket(7, 1), setReplicas{inc(1), 1}}
 	_, err := v.exec(t, c)
 	require.ErrorIs(t, err, ErrTopicNotFound)

@@ -23,8 +23,8 @@ const (
 )
 
 // sources serves snapshots to replicas that are behind the start of the leader's log. A state
-// stays pinned for a while after a transfer, so that an interrupted one can resume. From
-// cluster version 3, only states agreed by a majority are served (see statehash.go).
+// stays pinned for a while after a transfer, so that an interrupted one can resume. Only states
+// agreed by a majority are served (see statehash.go).
 type sources struct {
 	store *Store
 	pacer *clock.Pacer // shared by all streams

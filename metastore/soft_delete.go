@@ -339,16 +339,9 @@ func (e *TopicRetiredError) Error() string {
 func (e *TopicRetiredError) Unwrap() error { return raftlog.ErrRefused }
 
 // MayRetire checks whether soft deletion with this grace period is possible for any topic. It
-// returns an *InvalidError, or a *ClusterVersionError if the locally known cluster version is
-// below 3.
+// returns an *InvalidError if not.
 func (s *Store) MayRetire(grace time.Duration) error {
-	if err := checkGrace(grace); err != nil {
-		return err
-	}
-	if v := s.ClusterVersion(); v < typeRetireTopic.needs() {
-		return &ClusterVersionError{Needs: typeRetireTopic.needs(), Has: v}
-	}
-	return nil
+	return checkGrace(grace)
 }
 
 // RetireTopic starts a soft deletion of t, as last read by the caller. The grace period starts
@@ -357,7 +350,7 @@ func (s *Store) MayRetire(grace time.Duration) error {
 // the later of the two deadlines. The call may be repeated.
 //
 // Errors: ErrTopicNotFound, ErrTopicDeleting, ErrStale if the topic was deleted or undeleted
-// since it was read, *InvalidError, and *ClusterVersionError below version 3.
+// since it was read, and *InvalidError.
 func (s *Store) RetireTopic(ctx context.Context, t *Topic, at time.Time, grace time.Duration) (Topic, error) {
 	if err := checkGrace(grace); err != nil {
 		return Topic{}, err

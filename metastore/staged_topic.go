@@ -14,7 +14,7 @@ const maxSettled = 60_000
 // but is not found by name until [Store.PublishTopics]. Restoring a backup fills such
 // a topic.
 //
-// It returns the errors of CreateTopic, and *ClusterVersionError below version 4.
+// It returns the errors of CreateTopic.
 func (s *Store) StageTopic(ctx context.Context, name string, config TopicConfig) (Topic, error) {
 	i, err := s.randomIncarnation()
 	if err != nil {

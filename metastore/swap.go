@@ -12,8 +12,7 @@ import (
 // the setting already has the new value, so it may be repeated if the setting never returns to an
 // earlier value.
 //
-// Errors: ErrStale if the setting has a third value, ErrTopicNotFound, *InvalidError, and
-// *ClusterVersionError below version 6.
+// Errors: ErrStale if the setting has a third value, ErrTopicNotFound and *InvalidError.
 func (s *Store) SwapSetting(ctx context.Context, key, from, to string, publish ...raftlog.Incarnation) error {
 	_, err := s.propose(ctx, swapSetting{setSetting{key, to}, from, settleTopics{true, publish}})
 	return err

@@ -101,11 +101,10 @@ type TopicConfig struct {
 	// topic.Record.Size: 1 B to 16 MiB. Producers reject larger records. Default 16 MiB.
 	MaxRecordBytes uint32
 	// Retention controls when old records are removed. By default they are kept forever. It can
-	// be changed with Store.SetRetention, and requires cluster version 3.
+	// be changed with Store.SetRetention.
 	Retention Retention
 	// Compact keeps only the latest record of each key. Every record needs a key. It
-	// excludes adding partitions, and requires cluster version 4. Together with Retention,
-	// which then removes old records even if they are the latest, it requires version 5.
+	// excludes adding partitions. With Retention, old records are removed even if they are the latest.
 	Compact bool
 	// TombstoneAge is how long a compacted topic keeps a tombstone after removing the
 	// earlier records of its key: 1 s to 100 years, rounded up to milliseconds. It
@@ -113,20 +112,18 @@ type TopicConfig struct {
 	TombstoneAge time.Duration
 	// DeduplicationWindow is how long the topic remembers the message IDs given to
 	// topic.Producer.ProduceOnce: 1 s to 30 days, rounded up to milliseconds. It can be changed
-	// with Store.SetDeduplicationWindow, and requires cluster version 5. By default the topic
-	// takes no message IDs.
+	// with Store.SetDeduplicationWindow. By default the topic takes no message IDs.
 	DeduplicationWindow time.Duration
 	// MinCompactionLag is the age below which compaction neither removes a record nor lets it
-	// supersede another: up to 100 years, rounded up to milliseconds. It requires Compact and
-	// cluster version 5. Default 0.
+	// supersede another: up to 100 years, rounded up to milliseconds. It requires Compact. Default 0.
 	MinCompactionLag time.Duration
 	// MaxCompactionLag is the longest that new records wait for a compaction pass to become due:
 	// MinCompactionLag to 100 years, rounded up to milliseconds. A large log may wait longer,
 	// one second per MiB. If MaxCompactionLag is zero or exceeds TombstoneAge, TombstoneAge is
-	// used. It requires Compact and cluster version 5.
+	// used. It requires Compact.
 	MaxCompactionLag time.Duration
 	// Properties is up to 4 KiB of text that is stored with the topic. Package topic/kafka keeps
-	// Kafka's topic configurations in it, as lines of name=value. It requires cluster version 5.
+	// Kafka's topic configurations in it, as lines of name=value.
 	Properties string
 }
 
@@ -258,9 +255,8 @@ type Topic struct {
 	Partitions  []Partition // sorted by index; empty if the topic is deleted
 	Deletion    Deletion    // the latest soft deletion
 	// MinReplicas is nonzero if Config.Replicas tracks the number of members that are not
-	// draining, between MinReplicas and 3. From cluster version 4, that applies to a topic
-	// created with default replicas on one or two members. MinReplicas is the number that it
-	// started with.
+	// draining, between MinReplicas and 3. That applies to a topic created with default replicas on
+	// one or two members. MinReplicas is the number that it started with.
 	MinReplicas uint32
 
 	links     links
@@ -388,8 +384,7 @@ func (t Topic) IsSystem() bool { return t.staged || isSystemName(t.Name) }
 // "+". If there is none, it creates one with the given number of partitions, without
 // waiting for their leaders. The topic has one replica per member, up to three.
 //
-// It returns a *ClusterVersionError below cluster version 4. It may be called
-// concurrently on any nodes, and repeated after any error.
+// It may be called concurrently on any nodes, and repeated after any error.
 func (s *Store) SystemTopic(ctx context.Context, name string, partitions uint32) (Topic, error) {
 	if !isSystemName(name) {
 		return Topic{}, invalid("Topic.Name", name, "a name that starts with %q", systemPrefix)

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/once"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -20,7 +19,7 @@ import (
 // clearing Compact also clears the fields that require it.
 //
 // Errors: *InvalidError, also if a child topic could no longer store what its parent accepts,
-// ErrTopicNotFound, those of Topic.Refusal, and *ClusterVersionError below version 5.
+// ErrTopicNotFound and those of Topic.Refusal.
 func (s *Store) UpdateTopic(ctx context.Context, i raftlog.Incarnation, change func(*TopicConfig)) (Topic, error) {
 	if change == nil {
 		return Topic{}, invalid("change", nil, "a function")
@@ -62,7 +61,7 @@ func (s *Store) UpdateTopic(ctx context.Context, i raftlog.Incarnation, change f
 // It returns a function that replaces a topic's configuration from with to, or else returns ErrStale. That
 // function first calls check, and returns its error.
 //
-// From cluster version 9, a change of the topic that check has not seen also causes ErrStale. Repeated calls,
+// A change of the topic that check has not seen also causes ErrStale. Repeated calls,
 // which must not be concurrent, then make the change at most once. They return once.ErrExpired if it is
 // no longer known whether one of them has made it.
 func SwapTopicConfig(s *Store, i raftlog.Incarnation, from, to TopicConfig, check func(context.Context) error) func(context.Context) error {
@@ -97,10 +96,6 @@ func SwapTopicConfig(s *Store, i raftlog.Incarnation, from, to TopicConfig, chec
 				return err
 			}
 
-			if s.ClusterVersion() < since.RequestIDs {
-				_, err := s.propose(ctx, update)
-				return err
-			}
 			if ticket, err = s.newTicket(seen); err != nil {
 				return err
 			}
@@ -235,8 +230,6 @@ func (t *tx) checkAttached(i raftlog.Incarnation, head topicHead) error {
 
 // GrowTopic is AddPartitions that also accepts a compacted topic. Most keys then map to
 // another partition, and their last records in the old one are never superseded.
-//
-// It returns *ClusterVersionError below version 5.
 func (s *Store) GrowTopic(ctx context.Context, i raftlog.Incarnation, total uint32) (Topic, error) {
 	return s.proposeTopic(ctx, growTopic{addPartitions{i, total}})
 }

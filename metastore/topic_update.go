@@ -16,7 +16,7 @@ import (
 // Attached children grow in the same step.
 //
 // Errors: *InvalidError for a smaller total, a child or a compacted topic, ErrTooFewNodes,
-// ErrTopicNotFound, those of Topic.Refusal, and *ClusterVersionError below version 4.
+// ErrTopicNotFound and those of Topic.Refusal.
 func (s *Store) AddPartitions(ctx context.Context, i raftlog.Incarnation, total uint32) (Topic, error) {
 	return s.proposeTopic(ctx, addPartitions{i, total})
 }
@@ -24,14 +24,13 @@ func (s *Store) AddPartitions(ctx context.Context, i raftlog.Incarnation, total 
 // SetReplicas sets a topic's Config.Replicas and returns the topic. Zero selects the
 // default, as in TopicConfig. The partitions change afterwards, through StartMove.
 //
-// Errors: *InvalidError, ErrTopicNotFound, those of Topic.Refusal,
-// and *ClusterVersionError below version 4.
+// Errors: *InvalidError, ErrTopicNotFound and those of Topic.Refusal.
 func (s *Store) SetReplicas(ctx context.Context, i raftlog.Incarnation, replicas uint32) (Topic, error) {
 	return s.proposeTopic(ctx, setReplicas{i, replicas})
 }
 
 // CopyReplicas gives topic i the Config.Replicas and MinReplicas of another, unless the local
-// metadata shows that it has them. Below cluster version 6 it copies only the former.
+// metadata shows that it has them.
 //
 // Errors are those of SetReplicas, for either topic.
 func (s *Store) CopyReplicas(ctx context.Context, i, from raftlog.Incarnation) error {
@@ -41,13 +40,14 @@ func (s *Store) CopyReplicas(ctx context.Context, i, from raftlog.Incarnation) e
 
 	to, err := s.TopicByIncarnation(i)
 	source, sourceErr := s.TopicByIncarnation(from)
-	switch err = cmp.Or(err, sourceErr); {
-	case err != nil, to.Config.Replicas == source.Config.Replicas && to.MinReplicas == source.MinReplicas:
-	case s.ClusterVersion() >= typeCopyReplicas.needs():
-		_, err = s.propose(ctx, copyReplicas{i, from})
-	case to.Config.Replicas != source.Config.Replicas:
-		_, err = s.SetReplicas(ctx, i, source.Config.Replicas)
+	if err := cmp.Or(err, sourceErr); err != nil {
+		return err
 	}
+	if to.Config.Replicas == source.Config.Replicas && to.MinReplicas == source.MinReplicas {
+		return nil
+	}
+
+	_, err = s.propose(ctx, copyReplicas{i, from})
 	return err
 }
 
@@ -314,16 +314,11 @@ func (c setRetention) apply(t *tx) (any, error) {
 // the change is durable on a quorum. It may be repeated, and does not affect a newer topic with
 // the same name.
 //
-// Errors: ErrTopicNotFound, those of Topic.Refusal, *InvalidError, and *ClusterVersionError
-// below version 3.
+// Errors: ErrTopicNotFound, those of Topic.Refusal, and *InvalidError.
 func (s *Store) SetRetention(ctx context.Context, i raftlog.Incarnation, r Retention) (Topic, error) {
 	if err := r.check(); err != nil {
 		return Topic{}, err
 	}
 
-	// The older command overwrites whatever it finds, however late it arrives.
-	if s.Require(typeUpdateTopic.needs()) == nil {
-		return s.UpdateTopic(ctx, i, func(c *TopicConfig) { c.Retention = r })
-	}
-	return s.proposeTopic(ctx, setRetention{i, r.rounded()})
+	return s.UpdateTopic(ctx, i, func(c *TopicConfig) { c.Retention = r })
 }

@@ -26,6 +26,10 @@ import (
 const (
 	firstVersion = 1 // the version of every new cluster
 
+	// OldestVersion is the lowest cluster version at which this build serves. A store raises an older
+	// cluster to it before it counts as caught up.
+	OldestVersion = 9
+
 	// NewestVersion is the highest cluster version that this build supports.
 	NewestVersion = 11
 )
@@ -84,7 +88,7 @@ func (c CommandType) allowedAt(version uint64) error {
 	return nil
 }
 
-// setVersion raises the cluster version after every member has announced support for it.
+// setVersion raises the cluster version after the members have shown their support for it.
 type setVersion struct{ Version uint64 }
 
 func (setVersion) kind() CommandType            { return typeSetVersion }

@@ -19,7 +19,6 @@ import (
 	"github.com/stelelog/stele/internal/engine/request"
 	"github.com/stelelog/stele/internal/engine/upkeep/retention"
 	"github.com/stelelog/stele/internal/engine/wire"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -135,10 +134,9 @@ func (m *Manager) syncReplica(ctx context.Context, a address) {
 //
 //	1 delete    below the offset; returns it
 //	2 compact   up to the offset; returns 0 when done, else the offset to ask for again
-//	3 roll      starts a segment; with offset 1, only if erasure is due; returns 1 if it did (version 7)
+//	3 roll      starts a segment; with offset 1, only if erasure is due; returns 1 if it did
 //
-// Records that are still needed give an ext.Refusal with code refusedHeld. Below cluster version 5,
-// a delete returns the first needed offset instead.
+// Records that are still needed give an ext.Refusal with code refusedHeld.
 type cleanupOp uint8
 
 const (
@@ -216,8 +214,6 @@ func (m *Manager) serveDelete(ctx context.Context, r *replica, o offsets, before
 	switch {
 	case err != nil:
 		return 0, err
-	case held.Offset < before && m.cfg.Meta.Require(since.Holds) != nil:
-		return held.Offset, nil
 	case held.Offset < before:
 		return 0, m.heldRefusal(r, held)
 	}

@@ -10,7 +10,6 @@ import (
 	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/internal/engine/machine/compact"
 	"github.com/stelelog/stele/internal/engine/partition"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/storage"
 )
 
@@ -94,10 +93,8 @@ func (l *compactedLog) Expire(ctx context.Context, before storage.Offset) error 
 // mayFinish makes sure that compaction was still on after the running pass began, so that no record
 // written since it was turned off is removed.
 func (l *compactedLog) mayFinish(ctx context.Context) error {
-	if l.m.cfg.Meta.Require(since.CompactionSwitch) == nil {
-		if err := l.m.barrier(ctx); err != nil {
-			return err
-		}
+	if err := l.m.barrier(ctx); err != nil {
+		return err
 	}
 	if policy, err := l.policy(); err != nil || policy.Off {
 		return cmp.Or(err, compact.ErrStale)

@@ -41,10 +41,9 @@ type deleter struct {
 // it without one takes effect at once.
 //
 // It returns metastore.ErrTopicNotFound only after a linearizable read. With a grace period it
-// may also return *metastore.InvalidError, *metastore.ClusterVersionError before version 3,
-// metastore.ErrTopicDeleting, or a Retry error while this node cannot learn the cluster's
-// time. If ctx ends or a partition has no quorum, the outcome is unknown, and a deletion that
-// has begun finishes in the background.
+// may also return *metastore.InvalidError, metastore.ErrTopicDeleting, or a Retry error while this
+// node cannot learn the cluster's time. If ctx ends or a partition has no quorum, the outcome is
+// unknown, and a deletion that has begun finishes in the background.
 //
 // A partition needs no quorum if it lacks one only because dead members were replaced or are
 // decommissioned with force. Such a member may still acknowledge records if it is only cut off.

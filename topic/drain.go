@@ -12,7 +12,6 @@ import (
 	"github.com/stelelog/stele/internal/engine/upkeep/gc"
 	"github.com/stelelog/stele/internal/engine/upkeep/planner"
 	"github.com/stelelog/stele/internal/engine/wire"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -38,11 +37,7 @@ func (m *Manager) Undrain() {
 
 // lackOfRoom implements access.Topics.LackOfRoom.
 func (m *Manager) lackOfRoom(node raftlog.NodeID) string {
-	meta := m.cfg.Meta
-	if meta.ClusterVersion() < since.FreeSpace {
-		return ""
-	}
-	return planner.LackOfRoom(meta, m.mover, node)
+	return planner.LackOfRoom(m.cfg.Meta, m.mover, node)
 }
 
 // LongerCopyError reports that the old copy of a moved replica was kept, because it has
@@ -81,9 +76,6 @@ type removalCheck struct {
 // The metadata drops a replica only after its group has. This second check protects the data
 // from corrupt metadata and from bugs in moves.
 func (c *removalCheck) hasLeft(ctx context.Context, what gc.Garbage) error {
-	if err := c.cfg.Meta.Require(since.LeftCheck); err != nil {
-		return err
-	}
 	t, err := c.cfg.Meta.TopicByIncarnation(what.Incarnation)
 	if err != nil {
 		return err

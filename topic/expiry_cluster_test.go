@@ -25,13 +25,12 @@ type agingCluster struct {
 	clocks map[raftlog.NodeID]*rig.LateClock
 }
 
-func newAgingCluster(t *testing.T, nodes int, version uint64, age time.Duration) *agingCluster {
+func newAgingCluster(t *testing.T, nodes int, age time.Duration) *agingCluster {
 	c := &agingCluster{clocks: map[raftlog.NodeID]*rig.LateClock{}}
 	for i := range nodes {
 		c.clocks[raftlog.NodeID(i+1)] = &rig.LateClock{Clock: clock.System()}
 	}
 	c.Cluster = rig.StartForMoves(t, nodes, 1, func(cfg *topic.Config) { cfg.Clock = c.clocks[cfg.Node] })
-	c.UpgradeTo(version)
 	var err error
 	c.top, err = c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Retention: metastore.Retention{Age: age}})
 	require.NoError(t, err)
@@ -86,7 +85,7 @@ func (c *agingCluster) powerCycle() {
 
 func TestExpiryOfQuietTopic(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
-		c := newAgingCluster(t, 3, 4, time.Second)
+		c := newAgingCluster(t, 3, time.Second)
 		c.Crash(3, simfs.Strict)
 		c.writeRecords(10)
 		rig.Pass(5 * time.Second)
@@ -107,7 +106,7 @@ func TestExpiryOfQuietTopic(t *testing.T) {
 
 func TestExpiryOfSlowTopic(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
-		c := newAgingCluster(t, 3, 4, 10*time.Second)
+		c := newAgingCluster(t, 3, 10*time.Second)
 		created := map[storage.Index]bool{}
 		for i := range storage.Offset(100) {
 			c.writeRecords(1)
@@ -135,13 +134,10 @@ func TestExpiryOfSlowTopic(t *testing.T) {
 }
 
 func TestExpiryAfterFutureStamp(t *testing.T) {
-	for name, tc := range map[string]struct {
-		nodes   int
-		version uint64
-	}{"three nodes": {3, 4}, "one node": {1, 4}, "written at version 3": {3, 3}} {
+	for name, nodes := range map[string]int{"three nodes": 3, "one node": 1} {
 		t.Run(name, func(t *testing.T) {
 			virtual.Test(t, func(t *testing.T) {
-				c := newAgingCluster(t, tc.nodes, tc.version, time.Minute)
+				c := newAgingCluster(t, nodes, time.Minute)
 				c.writeRecords(1)
 				rig.Pass(time.Second)
 				jumped := time.Now()
@@ -151,14 +147,6 @@ func TestExpiryAfterFutureStamp(t *testing.T) {
 				rig.Pass(5 * time.Second)
 				c.skew(0)
 				c.writeRecords(1)
-				if tc.version == 3 {
-					c.powerCycle()
-					rig.Pass(time.Second)
-					before := c.logAt(1).Position()
-					rig.Pass(5 * time.Second)
-					require.Equal(t, before, c.logAt(1).Position(), "no new entries below version 4")
-					c.UpgradeTo(4)
-				}
 				rig.Pass(20 * time.Second)
 				later := time.Now().Truncate(time.Millisecond)
 				c.requireOffset(topic.FromTime(later), 3)
@@ -191,7 +179,7 @@ func TestExpiryIsNeverEarly(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			virtual.Test(t, func(t *testing.T) {
-				c := newAgingCluster(t, tc.nodes, 4, 20*time.Second)
+				c := newAgingCluster(t, tc.nodes, 20*time.Second)
 				c.skew(tc.writing)
 				c.writeRecords(150) // more than a segment
 				rig.Pass(3 * time.Second)
@@ -209,7 +197,7 @@ func TestExpiryIsNeverEarly(t *testing.T) {
 // A single node cannot tell a clock that is behind from stamps that are ahead.
 func TestExpiryAfterMistakenCorrection(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
-		c := newAgingCluster(t, 1, 4, time.Hour)
+		c := newAgingCluster(t, 1, time.Hour)
 		written := time.Now()
 		c.writeRecords(2)
 		for _, skew := range []time.Duration{-year, 0} {
@@ -225,7 +213,7 @@ func TestExpiryAfterMistakenCorrection(t *testing.T) {
 
 func TestExpiryPassesCorruptSegment(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
-		c := newAgingCluster(t, 1, 4, 5*time.Second)
+		c := newAgingCluster(t, 1, 5*time.Second)
 		c.writeRecords(150)
 		first := c.Segments(1)[0]
 		require.NoError(t, c.Disks[1].Truncate(first, 10))
@@ -236,7 +224,7 @@ func TestExpiryPassesCorruptSegment(t *testing.T) {
 
 func TestExpiryGoesOnWithoutClockMajority(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
-		c := newAgingCluster(t, 3, 4, 20*time.Second)
+		c := newAgingCluster(t, 3, 20*time.Second)
 		c.writeRecords(1)
 		c.Crash(3, simfs.Kill)
 		c.skew(year)
@@ -250,7 +238,7 @@ func TestExpiryGoesOnWithoutClockMajority(t *testing.T) {
 // A reopened leader does not know the last stamp when it proposes its first batch.
 func TestExpiryAfterRestartWithSlowClock(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
-		c := newAgingCluster(t, 3, 3, 2*time.Minute)
+		c := newAgingCluster(t, 3, 2*time.Minute)
 		c.writeRecords(1)
 		rig.Pass(80 * time.Second)
 		c.writeRecords(10)
@@ -259,7 +247,6 @@ func TestExpiryAfterRestartWithSlowClock(t *testing.T) {
 		c.skew(-year)
 		c.writeRecords(1)
 		c.skew(0)
-		c.UpgradeTo(4)
 		rig.Pass(55 * time.Second)
 		c.requireOffset(topic.FromStart(), 1)
 	})

@@ -13,7 +13,6 @@ import (
 	"github.com/stelelog/stele/internal/engine/request"
 	"github.com/stelelog/stele/internal/engine/send"
 	"github.com/stelelog/stele/internal/notify"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/record"
@@ -74,9 +73,6 @@ func (h extHost) leader(r *replica, id ext.ID) (*extLeader, error) {
 		return l.(*extLeader), nil
 	}
 
-	if err := h.m.cfg.Meta.Require(since.Extensions); err != nil {
-		return nil, raftlog.Retry(err) // the caller's metadata is ahead
-	}
 	// Load the partition's state now, because View cannot report an error.
 	if err := r.part.ViewState(func(*partition.State) {}); err != nil {
 		return nil, err

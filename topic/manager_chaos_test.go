@@ -242,9 +242,6 @@ func TestNodesFailUnderLoad(t *testing.T) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			virtual.Test(t, func(t *testing.T) {
 				x := newChaos(t, seed)
-				if seed%2 == 1 {
-					x.UpgradeTo(4) // forward requests instead of a call per batch
-				}
 				rng := rand.New(rand.NewPCG(seed, 3))
 				x.SetLoss(0.02)
 				for _, n := range x.Running() {

@@ -47,6 +47,7 @@ func TestAReplicaMoves(t *testing.T) {
 						}
 					}
 				})
+				keepGarbage(c)
 				replicas := uint32(3)
 				if what == "the only one" {
 					replicas = 1
@@ -188,7 +189,7 @@ func TestANodeIsEmptiedAndFilled(t *testing.T) {
 		c := rig.New(t, 4, 1)
 		c.Config = func(cfg *topic.Config) { cfg.NoHandBack = true }
 		c.StartAll()
-		c.Upgrade()
+		c.WaitCaughtUp()
 		top, err := c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Partitions: 8})
 		require.NoError(t, err)
 		load := c.Node(2).ProduceSteadily(t, "orders", 3, 500)
@@ -251,7 +252,7 @@ func TestReplicasMoveWhileNodesFail(t *testing.T) {
 				}
 				x.ctx, x.stop = context.WithCancel(t.Context())
 				x.StartAll()
-				x.Upgrade()
+				x.WaitCaughtUp()
 				x.Create("orders", uint32(x.partitions))
 				rng := rand.New(rand.NewPCG(seed, 5))
 				x.SetLoss(0.02)
@@ -339,7 +340,7 @@ func TestLeadershipsAreHandedBack(t *testing.T) {
 		}
 		require.GreaterOrEqual(t, handed, uint64(3))
 
-		c.Upgrade()
+		c.WaitCaughtUp()
 		c.Crash(3, simfs.Strict)
 		rig.Settle(t, "others lead", func() bool { m := leads(); return m[1]+m[2] == 9 })
 		c.Depart(3, metastore.Drains)

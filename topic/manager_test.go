@@ -148,6 +148,7 @@ func TestALeaderThatMissesTheDeletionTakesNoRecords(t *testing.T) {
 func TestDeletedTopicsTakeNoRecords(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
+		keepGarbage(c)
 		c.Create("orders", 3)
 		var mu sync.Mutex
 		var last time.Time // of an acknowledgement
@@ -264,6 +265,7 @@ func TestCallsEndWhenOthersDeletedTheTopic(t *testing.T) {
 func TestRecreatedTopicsShareNothing(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
+		keepGarbage(c)
 		c.Create("orders", 1)
 		p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{})
 		for i := range 10 {

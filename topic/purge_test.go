@@ -1,6 +1,7 @@
 package topic_test
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -10,6 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/engine/rig"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/virtual"
+	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 )
@@ -38,6 +40,7 @@ func TestReplicasOfDeletedTopicsAreSetAside(t *testing.T) {
 		t.Run(fmt.Sprint("down ", down), func(t *testing.T) {
 			virtual.Test(t, func(t *testing.T) {
 				c := rig.Start(t, 3, 1)
+				keepGarbage(c)
 				c.Create("orders", 2)
 				p := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{})
 				for i := range uint32(20) {
@@ -62,4 +65,14 @@ func TestReplicasOfDeletedTopicsAreSetAside(t *testing.T) {
 			})
 		})
 	}
+}
+
+// keepGarbage keeps the nodes from confirming that data is obsolete, so that what they set aside stays.
+func keepGarbage(c *rig.Cluster) {
+	c.OnCall(func(_, _ storage.NodeID, method string) error {
+		if method == metastore.MethodConfirm {
+			return errors.New("the connection broke")
+		}
+		return nil
+	})
 }

@@ -27,7 +27,7 @@ func withBacklog(t *testing.T, codec topic.Codec, perBatch int, test func(backlo
 		c := rig.New(t, 3, 1)
 		c.Segment = 4 << 20 // a fetch ends with its segment
 		c.StartAll()
-		c.UpgradeTo(4)
+		c.WaitCaughtUp()
 
 		created, err := c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Replicas: 1})
 		require.NoError(t, err)

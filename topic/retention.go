@@ -21,8 +21,8 @@ import (
 // does not restore removed records.
 //
 // It returns metastore.ErrTopicNotFound only after a linearizable read. Other errors are
-// metastore.ErrTopicDeleting, *metastore.InvalidError, and *metastore.ClusterVersionError
-// before version 3. If ctx ends, the outcome is unknown and the call may be repeated.
+// metastore.ErrTopicDeleting and *metastore.InvalidError. If ctx ends, the outcome is unknown and
+// the call may be repeated.
 func (m *Manager) SetRetention(ctx context.Context, name string, r metastore.Retention) (metastore.Topic, error) {
 	ctx, cancel, err := m.whileOpen(ctx)
 	defer cancel()
@@ -98,9 +98,8 @@ func (m *Manager) retained() (all []retention.Partition) {
 	return all
 }
 
-func (p retained) Replica() *local.Replica                      { return &p.r.Replica }
-func (p retained) Start() storage.Offset                        { return p.r.part.KnownStart() }
-func (p retained) StampBefore(end storage.Offset) (int64, bool) { return p.r.part.StampBefore(end) }
+func (p retained) Replica() *local.Replica { return &p.r.Replica }
+func (p retained) Start() storage.Offset   { return p.r.part.KnownStart() }
 
 func (p retained) RollEntry() []byte                                  { return p.r.part.RollEntry() }
 func (p retained) PayloadAge() (time.Duration, error)                 { return p.r.part.PayloadAge() }

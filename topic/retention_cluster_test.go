@@ -24,7 +24,7 @@ import (
 // newRetaining starts a cluster that supports retention, with the given clock errors.
 func newRetaining(t *testing.T, n int, seed uint64, off map[raftlog.NodeID]time.Duration) *rig.Cluster {
 	c := rig.StartForMoves(t, n, seed, func(cfg *topic.Config) { cfg.Clock = skewedClock{clock.System(), off[cfg.Node]} })
-	c.UpgradeTo(3)
+	c.WaitCaughtUp()
 	return c
 }
 
@@ -196,7 +196,7 @@ func TestRetentionByBytesUnderLoad(t *testing.T) {
 func TestLogCopyResumesAfterTrim(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		c := rig.StartForMoves(t, 4, 3, func(cfg *topic.Config) { cfg.FillBytesPerSecond = 1 << 20 })
-		c.UpgradeTo(3)
+		c.WaitCaughtUp()
 		top, err := c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{})
 		require.NoError(t, err)
 		load := c.Node(2).ProduceEvery(t, 5*time.Millisecond, "orders", 0, 40_000)
@@ -304,22 +304,11 @@ func TestRetentionByAgeIgnoresAWrongClock(t *testing.T) {
 	})
 }
 
-// Retention cannot be set below cluster version 3.
-//
-// Property: C9
-func TestRetentionNeedsAVersion(t *testing.T) {
+func TestInvalidRetentionIsRefused(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		c := rig.StartForMoves(t, 1, 3, nil)
-		keep := metastore.Retention{Bytes: 1}
-		var version *metastore.ClusterVersionError
-		_, err := c.Node(1).Topics.CreateTopic(t.Context(), "kept", metastore.TopicConfig{Retention: keep})
-		require.ErrorAs(t, err, &version)
-		require.EqualValues(t, 3, version.Needs)
-		_, err = c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{})
+		_, err := c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{})
 		require.NoError(t, err)
-		_, err = c.Node(1).Topics.SetRetention(t.Context(), "orders", keep)
-		require.ErrorAs(t, err, &version)
-		c.UpgradeTo(3)
 		for _, bad := range []metastore.Retention{{Age: time.Second - 1}, {Age: -1}, {Bytes: -1}, {Age: metastore.MaxRetentionAge + 1}, {Bytes: 1<<60 + 1}} {
 			var invalid *metastore.InvalidError
 			_, err = c.Node(1).Topics.SetRetention(t.Context(), "orders", bad)
@@ -328,7 +317,7 @@ func TestRetentionNeedsAVersion(t *testing.T) {
 			_, err = c.Node(1).Topics.CreateTopic(t.Context(), "kept", metastore.TopicConfig{Retention: bad})
 			require.ErrorAs(t, err, &invalid, "%+v", bad)
 		}
-		_, err = c.Node(1).Topics.SetRetention(t.Context(), "none", keep)
+		_, err = c.Node(1).Topics.SetRetention(t.Context(), "none", metastore.Retention{Bytes: 1})
 		require.ErrorIs(t, err, metastore.ErrTopicNotFound)
 		got, err := c.Node(1).Topics.SetRetention(t.Context(), "orders", metastore.Retention{Age: time.Second + 1})
 		require.NoError(t, err)

@@ -47,7 +47,7 @@ func (s *reclaimLog) events() ([]topic.Reclaimed, []topic.ReclaimRefusal) {
 	return append([]topic.Reclaimed{}, s.got...), append([]topic.ReclaimRefusal{}, s.refused...)
 }
 
-// startReclaiming starts a cluster whose version supports garbage collection.
+// startReclaiming starts a cluster that logs what it reclaims.
 func startReclaiming(t *testing.T, n int, seed uint64, config func(*topic.Config)) (*rig.Cluster, *reclaimLog) {
 	s := &reclaimLog{}
 	c := rig.StartForMoves(t, n, seed, func(cfg *topic.Config) {
@@ -56,21 +56,7 @@ func startReclaiming(t *testing.T, n int, seed uint64, config func(*topic.Config
 			config(cfg)
 		}
 	})
-	raiseVersion(c, 3)
 	return c, s
-}
-
-// raiseVersion raises the version of the cluster.
-func raiseVersion(c *rig.Cluster, version uint64) {
-	c.T.Helper()
-	rig.Settle(c.T, "the version", func() bool {
-		for _, n := range c.Running() {
-			if leader, _ := n.Meta.Leader(); leader == n.ID {
-				return n.Meta.SetVersion(c.T.Context(), version) == nil
-			}
-		}
-		return false
-	})
 }
 
 // quarantinedOn returns a node's quarantined directories and its number of detached replicas.
@@ -190,28 +176,6 @@ func TestWhatIsNotConfirmedStays(t *testing.T) {
 		require.Len(t, dirs, 1)
 		c.Isolate(3, false)
 		rig.Settle(t, "reclaimed", func() bool { return isClean(c.Node(3)) })
-	})
-}
-
-// Nothing is removed until the cluster's oldest member is upgraded.
-func TestNothingIsReclaimedBeforeItsVersion(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
-		checked := &reclaimLog{}
-		c := rig.StartForMoves(t, 3, 63, checked.config)
-		c.Create("orders", 1)
-		require.NoError(t, c.Node(1).Topics.DeleteTopic(t.Context(), "orders"))
-		rig.Pass(3 * time.Minute)
-		for _, n := range c.Running() {
-			require.False(t, isClean(n))
-		}
-		_, refused := checked.events()
-		require.Len(t, refused, 3)
-		var version *metastore.ClusterVersionError
-		require.ErrorAs(t, refused[0].Err, &version)
-		raiseVersion(c, 3)
-		for _, n := range c.Running() {
-			rig.Settle(t, "reclaimed", func() bool { return isClean(n) })
-		}
 	})
 }
 

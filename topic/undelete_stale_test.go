@@ -195,10 +195,9 @@ func TestSealedTopicCannotBeUndeleted(t *testing.T) {
 	}
 }
 
-// An invalid or unsupported grace period is refused before the cluster's time is needed, which
-// older clusters do not have.
+// An invalid grace period is refused before the cluster's time is needed.
 //
-// Property: P9, C9
+// Property: P9
 func TestInvalidGraceIsRefusedBeforeClockCheck(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		clocks := map[raftlog.NodeID]*atomic.Int64{1: {}, 2: {}, 3: {}}
@@ -206,9 +205,6 @@ func TestInvalidGraceIsRefusedBeforeClockCheck(t *testing.T) {
 		c.Create("orders", 1)
 		n := c.Node(1)
 		clocks[1].Store(int64(2 * time.Hour))
-		var version *metastore.ClusterVersionError
-		require.ErrorAs(t, n.Topics.DeleteTopic(t.Context(), "orders", topic.WithGrace(time.Minute)), &version)
-		require.Equal(t, metastore.ClusterVersionError{Needs: 3, Has: 2}, *version)
 		var invalid *metastore.InvalidError
 		require.ErrorAs(t, n.Topics.DeleteTopic(t.Context(), "orders", topic.WithGrace(time.Millisecond)), &invalid)
 		require.Equal(t, "DeleteGrace", invalid.Field)

@@ -43,7 +43,7 @@ func newUndeletes(t *testing.T, n int, seed uint64) (*rig.Cluster, map[raftlog.N
 		clocks[raftlog.NodeID(i)] = new(atomic.Int64)
 	}
 	c := rig.StartForMoves(t, n, seed, func(cfg *topic.Config) { cfg.Clock = setClock{clock.System(), clocks[cfg.Node]} })
-	c.UpgradeTo(3)
+	c.WaitCaughtUp()
 	return c, clocks
 }
 
@@ -531,18 +531,14 @@ func TestUndeleteWithoutAQuorum(t *testing.T) {
 	})
 }
 
-// A grace period that is out of range, or used at cluster version 2, is refused without effect.
+// A grace period that is out of range is refused without effect.
 //
-// Property: C9, P9
+// Property: P9
 func TestInvalidGrace(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		c := rig.StartForMoves(t, 1, 1, func(cfg *topic.Config) { cfg.DeleteGrace = 10 * time.Second })
 		c.Create("orders", 1)
 		n := c.Node(1)
-		var version *metastore.ClusterVersionError
-		require.ErrorAs(t, n.Topics.DeleteTopic(t.Context(), "orders"), &version)
-		require.EqualValues(t, 3, version.Needs)
-		c.UpgradeTo(3)
 		for _, grace := range []time.Duration{-1, time.Second - 1, metastore.MaxDeleteGrace + 1} {
 			err := n.Topics.DeleteTopic(t.Context(), "orders", topic.WithGrace(grace))
 			var invalid *metastore.InvalidError

@@ -126,19 +126,6 @@ func (k *cluster) waitReady(ctx context.Context) error {
 	return nil
 }
 
-// waitVersion waits for cluster version 4, which a new cluster reaches shortly after
-// it starts. Until then, it forwards records with the older, slower call.
-func (k *cluster) waitVersion(ctx context.Context) error {
-	for _, m := range k.members {
-		reader, err := m.node.NewTopicReader(ctx, stele.TopicReaderConfig{Topics: []string{topicName}}) // waits for that version
-		if err != nil {
-			return err
-		}
-		reader.Close()
-	}
-	return nil
-}
-
 // leaders returns the leader of each partition, or nil for a partition without one.
 func (k *cluster) leaders() []*member {
 	leaders := make([]*member, k.Partitions)

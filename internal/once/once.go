@@ -1,5 +1,5 @@
 // Package once lets a replicated state machine apply a change at most once, and only to the state
-// that its sender saw. It needs cluster version 9.
+// that its sender saw.
 //
 // A sender attaches a [Ticket] to a change, and sends the same ticket with every attempt. The machine
 // keeps a [History] of its last changes, which gives each attempt a [Verdict]. A subject names what a

@@ -118,8 +118,7 @@ var (
 		Code:  "disposal_pending",
 		After: time.Minute,
 		Title: "The cluster does not treat node {node} as disposable yet",
-		Advice: "The detail says whether you must finish an upgrade, " +
-			"or wait for the node to deliver the records that it stored with Accept. " +
+		Advice: "Wait for the node to deliver the records that it stored with Accept. " +
 			"Until then, stop nodes one at a time, and decommission any node that dies.",
 	}
 	ZoneIndispensable = &Kind{

@@ -16,7 +16,7 @@ const (
 )
 
 // FormerTopics names the topics that a queue has had for dead letters, and in which some may still wait.
-// It needs a member's metadata and cluster version 6, and is safe for concurrent use.
+// It needs a member's metadata, and is safe for concurrent use.
 type FormerTopics struct {
 	Meta         *metastore.Store
 	Topic, Queue string

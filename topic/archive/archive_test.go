@@ -390,19 +390,6 @@ func TestEmptyReplacementDoesNotHideTheHistory(t *testing.T) {
 	})
 }
 
-func TestArchivingWaitsForVersion6(t *testing.T) {
-	feature.Run(t, 1, func(f *feature.Fixture) {
-		s := newSite(f, new(bucket.Memory), Config{})
-		s.Create("t", stele.TopicConfig{})
-		s.archive(0, s.Node(0))
-		s.put("a")
-		time.Sleep(15 * time.Second)
-		require.Empty(s, s.store.Keys("/"))
-		require.NoError(s, s.Current().DeleteRecords(s.Ctx, stele.TopicPartition{Topic: "t"}, 1))
-		require.ErrorAs(s, Sync(s.Within(time.Minute), s.Current()), new(*stele.ClusterVersionError))
-	}, func(c *stele.Config) { c.MaxVersion = 5 })
-}
-
 func TestStartRefusesBadInput(t *testing.T) {
 	feature.Run(t, 1, func(f *feature.Fixture) {
 		store := new(bucket.Memory)

@@ -10,7 +10,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -39,7 +38,7 @@ type DeleteConfig struct {
 // replaced two minutes ago, it must have had no point for ten, and be of this cluster or in a store with this cluster's label.
 // Other errors are ErrNoPoint if there is no such history, ErrOff and *stele.MemberOnlyError.
 func DeleteHistory(ctx context.Context, node *stele.Node, history string, cfg DeleteConfig) (_ History, err error) {
-	m, err := connect(ctx, node, "archive.DeleteHistory", since.Archive)
+	m, err := connect(ctx, node, "archive.DeleteHistory")
 	if err != nil {
 		return History{}, err
 	}

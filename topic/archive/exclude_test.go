@@ -103,12 +103,3 @@ func TestBadExclusionsAreRefused(t *testing.T) {
 		require.ErrorAs(t, Config{Exclude: exclude}.withDefaults().validate(), new(*stele.InvalidError), exclude)
 	}
 }
-
-func TestExclusionsWaitForVersion7(t *testing.T) {
-	run(t, 1, Config{Exclude: "t"}, func(s *site) {
-		s.put("a")
-		s.sync()
-		require.Empty(s, s.status().Exclude)
-		require.Equal(s, "a", s.scanned(Query{}, "t"))
-	}, func(c *stele.Config) { c.MaxVersion = 6 })
-}

@@ -9,7 +9,6 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/engine/setting"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/backup"
@@ -136,10 +135,9 @@ func (m member) requiresLabel() bool {
 	return set
 }
 
-// requireLabel makes the cluster refuse stores that have neither its label nor its history. Below cluster version 6
-// that is left to a later start.
+// requireLabel makes the cluster refuse stores that have neither its label nor its history.
 func (m member) requireLabel(ctx context.Context) error {
-	if m.Meta.Require(since.Archive) != nil || m.requiresLabel() {
+	if m.requiresLabel() {
 		return nil
 	}
 	return setting.Set(ctx, m.Meta, labeledKey, "1")

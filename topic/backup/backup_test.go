@@ -127,35 +127,6 @@ func TestRandomCompactedChains(t *testing.T) {
 	}
 }
 
-// Below cluster version 5 there are no holds.
-func TestSourceChangesDuringBackup(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
-		source, target := start(t, 1, atVersion4), start(t, 1, atVersion4)
-		source.create("log", stele.TopicConfig{})
-		source.create("table", stele.TopicConfig{Compact: true})
-		for _, r := range large(7) {
-			source.write("log", 0, r)
-		}
-		source.write("table", 0, keyed("ab")...)
-		require.NoError(t, source.node().ResetGroup(source.ctx, "g", "log", stele.FromOffset(2)))
-		w := &trigger{after: 1 << 19, f: func() {
-			source.write("log", 0, keyed("n")...)
-			source.trim("log", 0, 6)
-			source.write("table", 0, keyed("cb")...)
-			source.compact("table")
-		}}
-		written, err := Write(source.ctx, source.node(), w, Config{})
-		require.NoError(t, err)
-		require.EqualValues(t, 6, written.Lost)
-		require.EqualValues(t, version1, w.Bytes()[len(magic)])
-		restored, err := Restore(target.ctx, target.node(), RestoreConfig{}, &w.Buffer)
-		require.NoError(t, err)
-		require.EqualValues(t, 4, restored.Skipped)
-		require.Equal(t, source.content("log")[1:2], target.content("log")[1:], "from the new start to the old end")
-		require.Equal(t, source.content("table"), target.content("table"), "b is kept through its replacement")
-	})
-}
-
 func TestIncrementRefusesWhatItCannotContinue(t *testing.T) {
 	for name, c := range map[string]struct {
 		change func(*site)

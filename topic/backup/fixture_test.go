@@ -46,8 +46,6 @@ func withSites(t *testing.T, sourceNodes, targetNodes int, test func(t *testing.
 
 func (s *site) node() *stele.Node { return s.Current() }
 
-func atVersion4(c *stele.Config) { c.MaxVersion = 4 }
-
 func (s *site) until(what string, condition func() bool) { s.Until(what, condition) }
 
 func (s *site) status(name string) stele.PartitionStatus { return s.Replica(name) }

@@ -20,7 +20,7 @@ import (
 // replicated state then recognizes a repeated batch, whichever node it reaches.
 //
 // Unlike a native producer, it cannot recover when a partition has forgotten it or its topic
-// was created again. From cluster version 5 its batches therefore ask to be accepted then.
+// was created again. Its batches therefore ask to be accepted then.
 
 // producerIDs issues producer IDs and recognizes them.
 //

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"math"
 	"sync"
@@ -103,33 +102,27 @@ func TestForgottenProducer(t *testing.T) {
 		},
 	}
 	for cause, forget := range causes {
-		for _, version := range []uint64{4, 5} {
-			t.Run(fmt.Sprint(cause, "/", version), func(t *testing.T) {
-				run(t, 1, func(t *testing.T, f *fixture) {
-					ctx, cancel := context.WithTimeout(t.Context(), 2*partition.ProducerExpiry)
-					defer cancel()
-					f.ctx = ctx
-					f.serve(Config{}, 0)
-					c := f.dial(0)
-					id, quiet := c.producerID(), c.producerID()
-					require.Equal(t, outcome{0, 0}, c.produce("t", sequenced(quiet, 0, 0, 2)))
-					forget(t, f)
-					c = f.dial(0)
-					first := c.produce("t", batchOf(valuesOf(1, 1)...)) // follows the other appends
-					require.Zero(t, first.code)
-					end := first.offset + 1
-					p := c.do(produceRequest("t", 0, sequenced(quiet, 0, 2, 1))).(*kmsg.ProduceResponse).Topics[0].Partitions[0]
-					require.Zero(t, p.LogStartOffset)
-					if version == 4 {
-						require.Equal(t, errUnknownProducerID, p.ErrorCode)
-						return
-					}
-					require.Equal(t, outcome{end, 0}, outcome{p.BaseOffset, p.ErrorCode})
-					require.Equal(t, outcome{end, 0}, c.produce("t", sequenced(quiet, 0, 2, 1)))
-					require.Equal(t, outcome{end + 1, 0}, c.produce("t", sequenced(id, 0, 0, 1)), "an older ID writes here for the first time")
-				}, func(cfg *stele.Config) { cfg.MaxVersion = version })
+		t.Run(cause, func(t *testing.T) {
+			run(t, 1, func(t *testing.T, f *fixture) {
+				ctx, cancel := context.WithTimeout(t.Context(), 2*partition.ProducerExpiry)
+				defer cancel()
+				f.ctx = ctx
+				f.serve(Config{}, 0)
+				c := f.dial(0)
+				id, quiet := c.producerID(), c.producerID()
+				require.Equal(t, outcome{0, 0}, c.produce("t", sequenced(quiet, 0, 0, 2)))
+				forget(t, f)
+				c = f.dial(0)
+				first := c.produce("t", batchOf(valuesOf(1, 1)...)) // follows the other appends
+				require.Zero(t, first.code)
+				end := first.offset + 1
+				p := c.do(produceRequest("t", 0, sequenced(quiet, 0, 2, 1))).(*kmsg.ProduceResponse).Topics[0].Partitions[0]
+				require.Zero(t, p.LogStartOffset)
+				require.Equal(t, outcome{end, 0}, outcome{p.BaseOffset, p.ErrorCode})
+				require.Equal(t, outcome{end, 0}, c.produce("t", sequenced(quiet, 0, 2, 1)))
+				require.Equal(t, outcome{end + 1, 0}, c.produce("t", sequenced(id, 0, 0, 1)), "an older ID writes here for the first time")
 			})
-		}
+		})
 	}
 }
 

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -118,11 +117,10 @@ func (c *call) alter(ctx context.Context, in kmsg.IncrementalAlterConfigsRequest
 		return err
 	}
 
-	complete := c.atVersion5()
 	edit := func(o overrides) error {
-		maps.DeleteFunc(o, func(name, _ string) bool {
-			return replace && (complete || name == retentionMillis || name == retentionBytes)
-		})
+		if replace {
+			clear(o)
+		}
 
 		seen := map[string]bool{}
 		for _, entry := range in.Configs {
@@ -137,20 +135,13 @@ func (c *call) alter(ctx context.Context, in kmsg.IncrementalAlterConfigsRequest
 		return nil
 	}
 
-	cfg, err := configure(t.Config, int(t.Config.Replicas), complete, edit)
-	unchanged := t.Config
-	switch unchanged.Retention = cfg.Retention; {
-	case err == nil && !complete && (cfg != unchanged || (cfg.Compact && !cfg.Retention.IsZero())):
-		return refuse(errInvalidConfig, "below cluster version 5, only the retention of a topic that is not compacted can change")
-	case err != nil || validateOnly || cfg == t.Config:
-		return err
-	case !complete:
-		_, err = c.node.SetRetention(ctx, t.Name, cfg.Retention)
+	cfg, err := configure(t.Config, int(t.Config.Replicas), edit)
+	if err != nil || validateOnly || cfg == t.Config {
 		return err
 	}
 
 	_, failed := c.node.UpdateTopic(ctx, t.Name, func(current *metastore.TopicConfig) {
-		if cfg, err = configure(*current, int(current.Replicas), complete, edit); err == nil {
+		if cfg, err = configure(*current, int(current.Replicas), edit); err == nil {
 			*current = cfg
 		}
 	})

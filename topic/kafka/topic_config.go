@@ -306,8 +306,8 @@ func (o overrides) withCleanup(c metastore.TopicConfig) metastore.TopicConfig {
 }
 
 // configure returns cfg with the configurations that edit leaves. replicas is the topic's
-// replication factor. Unless complete is set, the cluster version permits no Properties.
-func configure(cfg metastore.TopicConfig, replicas int, complete bool, edit func(overrides) error) (metastore.TopicConfig, error) {
+// replication factor.
+func configure(cfg metastore.TopicConfig, replicas int, edit func(overrides) error) (metastore.TopicConfig, error) {
 	before := overridesOf(cfg)
 	o := maps.Clone(before)
 	if err := edit(o); err != nil {
@@ -328,23 +328,12 @@ func configure(cfg metastore.TopicConfig, replicas int, complete bool, edit func
 		if set {
 			cfg.MaxBatchBytes = uint32(max(o.number(maxMessageBytes), minBatchBytes))
 		}
-		if set && (!complete || (cfg.MaxRecordBytes != 0 && cfg.MaxRecordBytes < cfg.MaxBatchBytes)) {
+		if set && cfg.MaxRecordBytes != 0 && cfg.MaxRecordBytes < cfg.MaxBatchBytes {
 			cfg.MaxRecordBytes = cfg.MaxBatchBytes
 		}
 	}
 
-	if complete {
-		cfg.Properties = o.properties(cfg.Properties)
-		return cfg, nil
-	}
-
-	// Without Properties, a value that the native settings cannot express would be lost.
-	stored := overridesOf(cfg)
-	for _, name := range settingNames {
-		if o.value(name) != stored.value(name) && (cfg.Compact || name != tombstoneMillis) {
-			return cfg, refuse(errInvalidConfig, "%s=%s needs cluster version 5", name, o.value(name))
-		}
-	}
+	cfg.Properties = o.properties(cfg.Properties)
 	return cfg, nil
 }
 

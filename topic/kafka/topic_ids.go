@@ -6,7 +6,6 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 )
@@ -20,13 +19,9 @@ const firstVersionByID = 12
 
 var errNoTopicID = refuse(errUnknownTopicID, "no topic has this ID")
 
-// idOf returns the ID of t, or of offsetsTopic if t is nil. There are no IDs while a node of an
-// older release may serve clients: franz-go ignores metadata that lacks an ID which it has seen.
+// idOf returns the ID of t, or of offsetsTopic if t is nil.
 func (s *server) idOf(t *metastore.Topic) topicID {
-	switch {
-	case s.env.Meta.ClusterVersion() < since.TopicIDs:
-		return topicID{}
-	case t == nil:
+	if t == nil {
 		return s.cluster
 	}
 	return t.Incarnation

@@ -8,7 +8,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/since"
 )
 
 func (c *client) describeTopics(version int16, topics ...kmsg.MetadataRequestTopic) []kmsg.MetadataResponseTopic {
@@ -70,14 +69,6 @@ func TestTopicIDs(t *testing.T) {
 		byName.Version, byName.TopicNames = 5, []string{"new", "new"}
 		require.Equal(t, []kmsg.DeleteTopicsResponseTopic{{Topic: new("new")}}, c.do(byName).(*kmsg.DeleteTopicsResponse).Topics)
 	})
-}
-
-func TestNoTopicIDsDuringAnUpgrade(t *testing.T) {
-	run(t, 1, func(t *testing.T, f *fixture) {
-		f.serve(Config{}, 0)
-		described := f.dial(0).describeTopics(10, kmsg.MetadataRequestTopic{Topic: new("t")})[0]
-		require.Equal(t, []any{topicID{}, 1}, []any{described.TopicID, len(described.Partitions)})
-	}, func(cfg *stele.Config) { cfg.MaxVersion = since.TopicIDs - 1 })
 }
 
 // Before 1.46, sarama picks versions by its Config.Version alone. These are the ranges of 1.45.2

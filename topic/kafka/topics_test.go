@@ -158,24 +158,11 @@ func TestTopicConfigurations(t *testing.T) {
 		require.Equal(t, outcome{0, 0}, outcomeOf(c.do(all)))
 	})
 	inSync := func(n string) error {
-		_, err := configure(stele.TopicConfig{}, 3, true, func(o overrides) error { return o.change(kmsg.IncrementalAlterConfigOpSet, minInSync, &n) })
+		_, err := configure(stele.TopicConfig{}, 3, func(o overrides) error { return o.change(kmsg.IncrementalAlterConfigOpSet, minInSync, &n) })
 		return err
 	}
 	require.NoError(t, inSync("2"))
 	require.ErrorContains(t, inSync("3"), "2 of 3 replicas")
-}
-
-func TestTopicConfigurationsAtVersion4(t *testing.T) {
-	run(t, 1, func(t *testing.T, f *fixture) {
-		f.serve(Config{}, 0)
-		c := f.dial(0)
-		require.Zero(t, c.createTopic("table", "cleanup.policy=compact max.message.bytes=4096 compression.type=producer"))
-		c.requireOverrides("table", "cleanup.policy=compact max.message.bytes=4096")
-		require.Equal(t, errInvalidConfig, c.createTopic("hint", "segment.ms=1"))
-		require.Equal(t, errInvalidConfig, c.alterTopic("t", kmsg.IncrementalAlterConfigOpSet, "cleanup.policy=compact"))
-		require.Zero(t, c.alterTopic("t", kmsg.IncrementalAlterConfigOpSet, "retention.ms=5000"))
-		c.requireOverrides("t", "retention.ms=5000")
-	}, func(cfg *stele.Config) { cfg.MaxVersion = 4 })
 }
 
 func TestSizeLimitAppliesToTheBatchAsSent(t *testing.T) {

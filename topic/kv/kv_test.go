@@ -385,18 +385,16 @@ func TestRestoreFromABackup(t *testing.T) {
 }
 
 func TestListingKeysWithoutValues(t *testing.T) {
-	for version, perPage := range map[uint64]int{8: 1, 9: 2} {
-		feature.Run(t, 1, func(f *feature.Fixture) {
-			s, err := kv.Open(f.Ctx, f.Node(0), "test", kv.Config{})
-			require.NoError(f, err)
-			revision, err := s.Commit(f.Ctx, kv.Put("a", megabyte), kv.Put("b", nil))
-			require.NoError(f, err)
+	feature.Run(t, 1, func(f *feature.Fixture) {
+		s, err := kv.Open(f.Ctx, f.Node(0), "test", kv.Config{})
+		require.NoError(f, err)
+		revision, err := s.Commit(f.Ctx, kv.Put("a", megabyte), kv.Put("b", nil))
+		require.NoError(f, err)
 
-			page, err := s.List(f.Ctx, "", kv.ListConfig{KeysOnly: true})
-			require.NoError(f, err)
-			want := []kv.Entry{{Key: "a", Revision: revision}, {Key: "b", Revision: revision}}
-			require.Equal(f, want[:perPage], page.Entries)
-			require.Equal(f, perPage == 1, page.Next == "a")
-		}, func(c *stele.Config) { c.MaxVersion = version })
-	}
+		page, err := s.List(f.Ctx, "", kv.ListConfig{KeysOnly: true})
+		require.NoError(f, err)
+		want := []kv.Entry{{Key: "a", Revision: revision}, {Key: "b", Revision: revision}}
+		require.Equal(f, want, page.Entries)
+		require.Empty(f, page.Next)
+	})
 }

@@ -11,8 +11,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/testkit/feature"
-	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/kv"
 	"github.com/stelelog/stele/topic/topictest"
@@ -87,16 +85,5 @@ func TestModify(t *testing.T) {
 		require.ErrorIs(t, modify(short, func(kv.Entry) (kv.Op, error) { s.put("n", ""); return kv.Delete("n"), nil }), context.DeadlineExceeded)
 		require.NoError(t, modify(s.ctx, func(kv.Entry) (kv.Op, error) { return kv.Delete("n"), nil }))
 		require.Empty(t, s.all(""))
-	})
-}
-
-func TestKeysBelowClusterVersion6(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
-		s := open(t, feature.Start(t, 1, func(cfg *stele.Config) { cfg.MaxVersion = 5 }).Node(0), kv.Config{})
-		require.NoError(t, errOf(s.Modify(s.ctx, "a", func(e kv.Entry) (kv.Op, error) { return kv.Put(e.Key, nil), nil })))
-		require.ErrorAs(t, errOf(s.DeletePrefix(s.ctx, "a")), new(*stele.ClusterVersionError))
-		_, _, err := s.GetMany(s.ctx, "a")
-		require.ErrorAs(t, err, new(*stele.ClusterVersionError))
-		require.Equal(t, 1, s.mirror("a").catchUp())
 	})
 }

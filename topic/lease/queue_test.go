@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"iter"
-	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -14,8 +13,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/testkit/feature"
-	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/lease"
 	"github.com/stelelog/stele/topic/topictest"
@@ -223,27 +220,5 @@ func TestBreaksAndWaitersAfterARestore(t *testing.T) {
 		require.Equal(t, want, restored.entry())
 		require.Greater(t, restored.acquire("a").Token(), old.Token())
 		require.Less(t, time.Since(began), 15*time.Second, "the TTL and two calls")
-	})
-}
-
-func TestLeasesBelowClusterVersion6(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
-		s := open(t, feature.Start(t, 1, func(cfg *stele.Config) { cfg.MaxVersion = 5 }).Node(0))
-		first := s.acquire("a")
-		var all sync.WaitGroup
-		served := make(chan int, 2)
-		s.enqueue(&all, 2, long, func(i int, l *lease.Lease, err error) {
-			served <- i
-			if assert.NoError(t, err) {
-				assert.NoError(t, l.Release(s.ctx))
-			}
-		})
-		require.ErrorAs(t, errOf(s.Break(s.ctx, "a", lease.BreakOptions{Force: true})), new(*stele.ClusterVersionError))
-		for _, err := range s.Watch(s.ctx, "a") {
-			require.ErrorAs(t, err, new(*stele.ClusterVersionError))
-		}
-		require.NoError(t, first.Release(s.ctx))
-		all.Wait()
-		require.Equal(t, []int{0, 1}, slices.Sorted(slices.Values([]int{<-served, <-served})))
 	})
 }

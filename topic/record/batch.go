@@ -86,7 +86,7 @@ const (
 	AcksQuorum Acks = iota
 	// AcksLeader waits until the leader has synced the records. They can be lost if
 	// it fails and the producer cannot resend them, or if the partition rejects them
-	// on commit. Below cluster version 4, a remote leader waits for a quorum.
+	// on commit.
 	AcksLeader
 	// AcksNone waits until the producer has copied the records into its buffer. They
 	// can be lost if the process ends or no leader accepts them within CallTimeout.

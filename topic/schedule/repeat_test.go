@@ -131,9 +131,6 @@ func TestAddIfAbsentAndListing(t *testing.T) {
 		}
 		require.ErrorAs(f, feature.ErrOf(s.AddIfAbsent(f.ctx, schedule.Item{Topic: "t"})), new(*stele.InvalidError))
 
-		old := f.open(feature.Start(f.T, 1, func(c *stele.Config) { c.MaxVersion = 5 }).Node(0), "s")
-		require.ErrorAs(f, old.Add(f.ctx, schedule.Item{ID: "x", Repeat: "@daily"}), new(*stele.ClusterVersionError))
-		require.ErrorAs(f, feature.ErrOf(old.AddIfAbsent(f.ctx, schedule.Item{ID: "x"})), new(*stele.ClusterVersionError))
 	})
 }
 

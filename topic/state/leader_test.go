@@ -12,7 +12,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/lease"
 	"github.com/stelelog/stele/topic/state"
 )
@@ -227,23 +226,5 @@ func TestLeadAndLoadCheckTheirArguments(t *testing.T) {
 		require.NoError(f, r.Close(f.ctx))
 		require.ErrorIs(f, errOf(r.Lead(f.ctx, 1)), state.ErrClosed)
 		require.ErrorIs(f, r.Load(f.ctx, listOf()), state.ErrClosed)
-	})
-}
-
-func TestLeadAndLoadNeedVersion8(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
-		version := uint64(7)
-		f := newFixture(t, 1, func(cfg *stele.Config) { cfg.MaxVersion = version })
-		r := f.open(0, new(list), state.Config{})
-		require.ErrorAs(f, errOf(r.Lead(f.ctx, 1)), new(*stele.ClusterVersionError))
-		require.ErrorAs(f, r.Load(f.ctx, listOf("old")), new(*stele.ClusterVersionError))
-		require.Empty(f, f.Read(r.Topic()))
-
-		version = 8
-		f.Stop(0)
-		f.Restart(0)
-		r = f.open(0, new(list), state.Config{})
-		f.Until("the version has risen", func() bool { return errOf(r.Lead(f.ctx, 1)) == nil })
-		require.NoError(f, r.Load(f.ctx, listOf("old")))
 	})
 }

@@ -238,7 +238,7 @@ func (f fixture) restore(file []byte) error {
 	return errOf(backup.Restore(f.ctx, f.Node(0), backup.RestoreConfig{}, bytes.NewReader(file)))
 }
 
-func TestABackupKeepsTheLoadAndTheFenceAndNeedsVersion8(t *testing.T) {
+func TestABackupKeepsTheLoadAndTheFence(t *testing.T) {
 	withCluster(t, 1, func(f fixture) {
 		r := f.open(0, new(list), state.Config{})
 		require.NoError(f, r.Load(f.ctx, listOf("old")))
@@ -248,10 +248,7 @@ func TestABackupKeepsTheLoadAndTheFenceAndNeedsVersion8(t *testing.T) {
 		whole := f.backup(f.Node(0))
 		f.trimAll(r)
 
-		older := newFixture(f.T, 1, func(cfg *stele.Config) { cfg.MaxVersion = 7 })
 		for _, file := range [][]byte{whole, f.backup(f.Node(0))} {
-			require.ErrorAs(f, older.restore(file), new(*stele.ClusterVersionError))
-
 			require.NoError(f, f.Node(0).DeleteTopic(f.ctx, r.Topic()))
 			require.NoError(f, f.restore(file))
 			restored := f.open(0, new(list), state.Config{})
@@ -261,10 +258,6 @@ func TestABackupKeepsTheLoadAndTheFenceAndNeedsVersion8(t *testing.T) {
 			require.Equal(f, []string{"old", "new", "restored"}, f.items(0))
 		}
 
-		require.Empty(f, older.items(0))
-		own := older.backup(older.Node(0))
-		require.NoError(f, older.Node(0).DeleteTopic(f.ctx, r.Topic()))
-		require.NoError(f, older.restore(own), "a backup at version 7 needs no more")
 	})
 }
 

@@ -160,10 +160,7 @@ type process struct {
 	out  *json.Decoder
 }
 
-func startCluster(b testing.TB) []*process { return startClusterAt(b, 0) }
-
-// startClusterAt starts three nodes with the given Config.MaxVersion.
-func startClusterAt(b testing.TB, maxVersion uint64) []*process {
+func startCluster(b testing.TB) []*process {
 	var listeners []*net.TCPListener
 	var members []stele.Peer
 	for _, name := range []string{"writer", "other", "lagging"} {
@@ -172,7 +169,7 @@ func startClusterAt(b testing.TB, maxVersion uint64) []*process {
 	}
 	var nodes []*process
 	for i, m := range members {
-		p := &process{b: b, addr: m.Addr, spec: nodeSpec{Name: m.Name, Dir: b.TempDir(), Members: members, MaxVersion: maxVersion}}
+		p := &process{b: b, addr: m.Addr, spec: nodeSpec{Name: m.Name, Dir: b.TempDir(), Members: members}}
 		p.start(listeners[i])
 		nodes = append(nodes, p)
 	}

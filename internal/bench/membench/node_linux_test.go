@@ -34,9 +34,8 @@ const (
 )
 
 type nodeSpec struct {
-	Name, Dir  string
-	Members    []stele.Peer
-	MaxVersion uint64
+	Name, Dir string
+	Members   []stele.Peer
 }
 
 type operation int
@@ -121,7 +120,7 @@ func runNode(encoded string) error {
 	s := server{metrics: prometheus.NewRegistry()}
 	s.node, err = stele.Open(ctx, stele.Config{
 		Cluster: "bench", Name: spec.Name, Dir: spec.Dir, InitialMembers: spec.Members, Listener: listener, Metrics: s.metrics,
-		MaxVersion: spec.MaxVersion, Logger: nodeLogger(spec.Name),
+		Logger: nodeLogger(spec.Name),
 	})
 	if err != nil {
 		return err

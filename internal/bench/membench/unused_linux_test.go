@@ -22,22 +22,21 @@ const (
 	plainRecordBytes = 100
 )
 
-// BenchmarkUnusedFeatures measures what the features of cluster version 4 cost a topic
-// that uses none of them. Each iteration makes the same Produce calls in four clusters:
+// BenchmarkUnusedFeatures measures what the features cost a topic that uses none of them. Each
+// iteration makes the same Produce calls in three clusters:
 //
-//	base      held at version 3, where no such feature can start
+//	base      with no feature started
 //	control   the same again, which shows the noise of the method
-//	v4        at version 4, with no feature started
-//	features  at version 4, with every feature started on other topics and idle
+//	features  with every feature started on other topics and idle
 //
 // It reports the median excess over base, in percent, of the CPU time and allocations of
 // its three processes. All run the same build, so the checks that find no feature on a
 // partition are part of base.
 func BenchmarkUnusedFeatures(b *testing.B) {
-	const base, control, v4, features = 0, 1, 2, 3
-	var clusters [4][]*process
-	for i, version := range []uint64{base: 3, control: 3, v4: 4, features: 4} {
-		clusters[i] = startClusterAt(b, version)
+	const base, control, features = 0, 1, 2
+	var clusters [3][]*process
+	for i := range clusters {
+		clusters[i] = startCluster(b)
 		for _, n := range clusters[i] {
 			defer n.kill()
 		}
@@ -63,7 +62,7 @@ func BenchmarkUnusedFeatures(b *testing.B) {
 				n := float64(plainWriters * work.Calls * records)
 				add("base-CPU-ns/record", used[base].CPU/n)
 				add("base-allocs/record", used[base].Allocs/n)
-				for name, u := range map[string]usage{"control": used[control], "v4": used[v4], "features": used[features]} {
+				for name, u := range map[string]usage{"control": used[control], "features": used[features]} {
 					add(name+"-CPU-%", 100*(u.CPU/used[base].CPU-1))
 					add(name+"-allocs-%", 100*(u.Allocs/used[base].Allocs-1))
 				}

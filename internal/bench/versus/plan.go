@@ -159,7 +159,7 @@ func (p part) estimate() (total time.Duration) {
 		}
 		total += 2*time.Second + time.Duration(c.Partitions)*time.Millisecond // startup and cleanup
 		if c.Subject == "stele" {
-			total += 3 * time.Second // until cluster version 4
+			total += 3 * time.Second // until its cluster has formed
 		}
 		total += time.Duration(c.Keys) * 60 * time.Microsecond // to fill a store
 		fill := time.Duration(c.LoadBytes/mib) * 15 * time.Millisecond

@@ -19,10 +19,10 @@ type Loader interface {
 	// past its last gap in the offsets before it is published.
 	Trim(ctx context.Context, p ext.Partition, before storage.Offset) error
 	// Roll starts a segment, and reports whether it did. With ifDue, it does so only if the commands
-	// of a state machine are due for erasure. It needs cluster version 7.
+	// of a state machine are due for erasure.
 	Roll(ctx context.Context, p ext.Partition, ifDue bool) (bool, error)
 	// Import durably sets the state of a partition's queues or attachments, unless it has
-	// one. Its server starts after the topic is published. It needs cluster version 5.
+	// one. Its server starts after the topic is published.
 	Import(ctx context.Context, p ext.Partition, id ext.ID, state ext.Machine) error
 	// Discard deletes a topic unless it has been published.
 	Discard(ctx context.Context, i storage.Incarnation) error
@@ -33,6 +33,4 @@ type Loader interface {
 type Chunk struct {
 	From, To storage.Offset
 	Batches  []byte // of any topic, with base offsets and append times
-	// MessageIDs makes the partition remember the batches' message IDs. Its leader sets it.
-	MessageIDs bool
 }

@@ -9,7 +9,6 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/engine/local"
 	"github.com/stelelog/stele/internal/engine/wire"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -52,8 +51,8 @@ func New(env *local.Env) *Clock {
 	return &Clock{Clock: env.Clock, env: env, tried: make(chan struct{})}
 }
 
-// Read returns the time. The result is false on a client, below cluster version 3, and for a
-// moment after a start. c may be nil.
+// Read returns the time. The result is false on a client, and for a moment after a start. c may be
+// nil.
 func (c *Clock) Read() (Reading, bool) {
 	r, ok := c.present()
 	if ok {
@@ -101,9 +100,6 @@ func (c *Clock) Disagreement() string {
 // Await waits until the node has had its chance to learn the time, which normally takes a round
 // trip after its metadata has caught up, and at most a few seconds. It is for members only.
 func (c *Clock) Await(ctx context.Context) {
-	if c.env.Meta.ClusterVersion() < since.ClockExchange {
-		return
-	}
 	select {
 	case <-c.tried:
 	case <-ctx.Done():
@@ -132,24 +128,17 @@ func (c *Clock) fetch(ctx context.Context, topic string) (Reading, error) {
 	return Reading{}, ErrUnknown
 }
 
-// ask returns a member's line, or what the members' clocks say if they are of an older release.
+// ask returns a member's line, or nil.
 func (c *Clock) ask(ctx context.Context, topic string) *line {
 	if a := c.asked.Load(); a != nil && topic == "" && time.Since(a.at) < tickEvery {
 		return a.lineAt(time.Now())
 	}
 	p := c.poll(ctx, c.others(), topic, true)
-	if p.newest == nil && !c.shares() && len(p.clocks) > 1 {
-		if v := (vote{clocks: p.clocks[1:], nodes: p.nodes - 1}); 2*len(v.clocks) > v.nodes {
-			p.newest = new(begin(v).correct(v))
-		}
-	}
 	if p.newest != nil && topic == "" {
 		c.asked.Store(&anchor{*p.newest, p.at})
 	}
 	return p.newest
 }
-
-func (c *Clock) shares() bool { return c.env.Meta.ClusterVersion() >= since.ClusterTime }
 
 // lineOf returns the current line of a topic's store, or of the cluster if topic is empty. It
 // returns nil if that is not known.

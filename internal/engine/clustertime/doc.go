@@ -34,9 +34,6 @@
 // line of any node that runs, and opens no replica before that. If none runs, the leader resumes
 // from the checkpoint. A sole member saves it rarely while nothing depends on it; see rest.go.
 //
-// Below cluster version 6, each node keeps a line of its own in memory, on which steady time
-// follows the wall time, as older releases expect. Below version 3 there is none.
-//
 // # Downtime
 //
 // Only the wall clocks can say how long the whole cluster was down. If a majority of at least two

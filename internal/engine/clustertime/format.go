@@ -9,7 +9,6 @@ import (
 
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/engine/wire"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/storage"
 )
 
@@ -72,17 +71,6 @@ func (l *line) format() byte {
 	case l.setback != 0 || l.restored != 0:
 		return withSetback
 	case l.hold != 0 || l.floor != 0:
-		return withHold
-	}
-	return version
-}
-
-// formatOf returns the highest version that the members of a cluster read.
-func formatOf(clusterVersion uint64) byte {
-	switch {
-	case clusterVersion >= since.ClockSetbacks:
-		return withSetback
-	case clusterVersion >= since.ClockHolds:
 		return withHold
 	}
 	return version

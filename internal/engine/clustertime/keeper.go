@@ -11,7 +11,6 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/engine/wire"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -55,12 +54,7 @@ func (c *Clock) Run(inUse func() bool) {
 	}
 	clock.Loop(c.env.Life, c.env.Meta.CaughtUp(), func() (next clock.Wake) {
 		_, changed := c.env.Meta.Watch()
-		if !c.shares() {
-			next.On = changed
-		}
-		if c.env.Meta.ClusterVersion() >= since.ClockExchange {
-			next.After = k.tick()
-		}
+		next.After = k.tick()
 		if c.resting.Load() { // a new setting of a topic may end the rest
 			next.On = changed
 		}
@@ -116,22 +110,18 @@ func (k *keeper) due(saved *line) bool {
 	age := time.Since(k.polled)
 	return a == nil || k.polled.IsZero() || age >= pollEvery ||
 		(instantOf(k.env.Clock.Now())-k.own-age).Abs() > Tolerance ||
-		a.line.shared != k.shares() || (saved != nil && saved.revision > a.line.revision) ||
+		(saved != nil && saved.revision > a.line.revision) ||
 		(k.resting.Load() && k.mark() != k.savedMark)
 }
 
 // checkpoint returns the saved line, or nil. One that cannot be read must not stop the time.
 func (k *keeper) checkpoint() *line {
-	if !k.shares() {
-		return nil
-	}
 	l, _ := k.savedLine(settingKey)
 	return l
 }
 
 // update copies or corrects the line, and reports whether it got what it asked for.
 func (k *keeper) update(leader raftlog.NodeID, saved *line) bool {
-	shares := k.shares()
 	leads := leader == k.env.Node
 	known := k.current.Load() != nil
 
@@ -140,19 +130,19 @@ func (k *keeper) update(leader raftlog.NodeID, saved *line) bool {
 	}
 
 	nodes := k.others()
-	if shares && !leads && known {
+	if !leads && known {
 		nodes = slices.DeleteFunc(nodes, func(n raftlog.NodeID) bool { return n != leader })
 	}
 	p := k.poll(k.env.Life, nodes, "", !known)
 
 	own := k.current.Load().lineAt(p.at)
 	l := own
-	copied := shares && p.newest != nil && p.newest.shared &&
+	copied := p.newest != nil && p.newest.shared &&
 		(own == nil || p.newest.revision > own.revision || (p.newest.revision == own.revision && !leads))
 	if copied {
 		l = new(p.newest.narrow(own, p.clocks[0].earliest))
 	}
-	if shares && !leads && (l != nil || !k.impatient()) {
+	if !leads && (l != nil || !k.impatient()) {
 		if copied {
 			k.current.Store(&anchor{*l, p.at})
 		}
@@ -165,10 +155,9 @@ func (k *keeper) update(leader raftlog.NodeID, saved *line) bool {
 
 	p.synchronized = k.synchronized()
 	p.uptime = uptimeOf(k.env.Clock)
-	p.mayHold = k.env.Meta.ClusterVersion() >= since.ClockHolds
-	p.measures = k.env.Meta.ClusterVersion() >= since.ClockSetbacks
+	p.measures = true
 	p.past = k.lastRestore()
-	next := advance(l, saved, p.vote, shares, leads)
+	next := advance(l, saved, p.vote, leads)
 	if l != nil && (next.wall().earliest-l.wall().earliest).Abs() > Tolerance {
 		k.env.Logger.Warn("the cluster's time of day was set; durations are not affected",
 			zap.Duration("by", next.wall().earliest-l.wall().earliest))
@@ -176,7 +165,7 @@ func (k *keeper) update(leader raftlog.NodeID, saved *line) bool {
 	k.current.Store(&anchor{next, p.at})
 	voted := next.agreed || next.spread > 0
 	k.ready()
-	if !shares || !leads {
+	if !leads {
 		return voted
 	}
 
@@ -197,9 +186,9 @@ func (k *keeper) update(leader raftlog.NodeID, saved *line) bool {
 }
 
 // advance returns the line that follows from a vote. The running line and the saved one may be nil.
-func advance(running, saved *line, v vote, shares, leads bool) (next line) {
+func advance(running, saved *line, v vote, leads bool) (next line) {
 	switch {
-	case running != nil && (running.shared || saved == nil):
+	case running != nil:
 		next = running.with(v.past)
 	case saved != nil:
 		next = saved.with(v.past).resume(v)
@@ -208,9 +197,9 @@ func advance(running, saved *line, v vote, shares, leads bool) (next line) {
 		next = begin(v)
 	}
 
-	next.shared = shares
+	next.shared = true
 	next = next.correct(v)
-	if !shares || !leads {
+	if !leads {
 		return next
 	}
 
@@ -248,7 +237,7 @@ func (c *Clock) poll(ctx context.Context, nodes []raftlog.NodeID, topic string, 
 
 	ctx, cancel := clock.CancelAfter(ctx, callTimeout)
 	defer cancel()
-	request := encodeRequest(topic, formatOf(c.env.Meta.ClusterVersion()))
+	request := encodeRequest(topic, withSetback)
 	var (
 		calls sync.WaitGroup
 		mu    sync.Mutex

@@ -49,8 +49,7 @@ type vote struct {
 	nodes  int
 
 	synchronized bool  // the local clock is known to be right
-	mayHold      bool  // the cluster has version 7
-	measures     bool  // it has version 8, and keeps line.setback
+	measures     bool  // line.setback is to be kept
 	past         *line // of the last restore, or nil
 
 	uptime time.Duration // of the local machine; 0 if unknown

@@ -77,11 +77,11 @@ func TestBriefRunsCountTheirDowntime(t *testing.T) {
 	l := line{steady: span{now, now}, shared: true}
 	for range 3 {
 		now += time.Hour
-		l = advance(nil, &l, voteOf(now, 1, 0), true, true)
+		l = advance(nil, &l, voteOf(now, 1, 0), true)
 		require.Equal(t, now-time.Hour, l.steady.earliest, "only the last outage is in doubt")
 	}
 	now += time.Second
-	l = advance(nil, &l, voteOf(now, 1, -10*time.Minute), true, true)
+	l = advance(nil, &l, voteOf(now, 1, -10*time.Minute), true)
 	require.Equal(t, now-10*time.Minute, l.wall().earliest, "the clock was corrected while the node was down")
 	require.Equal(t, 50*time.Minute+time.Second, l.doubt())
 }
@@ -110,7 +110,7 @@ func FuzzFormats(f *testing.F) {
 			again, err := decodeLine(l.append(nil))
 			require.NoError(t, err)
 			require.Equal(t, l, again)
-			r := Reading{advance(nil, l, voteOf(epoch, 1, 0), true, true), epoch}
+			r := Reading{advance(nil, l, voteOf(epoch, 1, 0), true), epoch}
 			past, _ := r.line.inherit(*l, today)
 			r.line = r.line.with(&past)
 			r.Trusting().Since(time.UnixMilli(r.Cutoff(time.Hour)))

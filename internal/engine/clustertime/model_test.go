@@ -39,7 +39,6 @@ func (w *world) reading() Reading                         { return Reading{w.lin
 // vote reads three clocks, of which one may show anything.
 func (w *world) vote() vote {
 	v := voteOf(w.clocks(), 3, 0, 0, w.pick(0, -400*day, time.Hour))
-	v.mayHold = true
 	v.measures = true
 	v.synchronized = w.trusted && w.wrong == 0
 	if v.synchronized {
@@ -62,10 +61,10 @@ func (w *world) run(d, wrong time.Duration) {
 	for _, part := range []time.Duration{min(d, Probation), d - min(d, Probation)} {
 		w.now += part
 		w.line.steady = w.line.steady.add(part)
-		w.line = advance(&w.line, nil, w.vote(), true, true)
+		w.line = advance(&w.line, nil, w.vote(), true)
 	}
 	w.wrong = wrong
-	w.line = advance(&w.line, nil, w.vote(), true, true)
+	w.line = advance(&w.line, nil, w.vote(), true)
 
 	require.Equal(w, d, w.elapsed()-before, "setting the clocks changes no duration: %v", w.story)
 	for at, stamp := range w.records {
@@ -105,7 +104,7 @@ func (w *world) outage(d, wrong time.Duration) {
 	if restores {
 		w.restore()
 	} else {
-		w.line = advance(nil, w.stored(w.line), w.vote(), true, true)
+		w.line = advance(nil, w.stored(w.line), w.vote(), true)
 	}
 	require.Equal(w, want, w.elapsed()-before, "the downtime: %v", w.story)
 }
@@ -116,11 +115,11 @@ func (w *world) restore() {
 	past := w.stored(w.line.past())
 
 	v := w.vote()
-	w.line = advance(nil, nil, v, true, true)
+	w.line = advance(nil, nil, v, true)
 	added, skipped := w.line.inherit(*past, taken)
 	w.ahead = w.line.lag - (lag + skipped)
 	v.past = w.stored(added)
-	w.line = advance(&w.line, nil, v, true, true)
+	w.line = advance(&w.line, nil, v, true)
 }
 
 // live gives the clocks an error, while the cluster runs or is down, and keeps it for a few outages.
@@ -147,7 +146,7 @@ func TestTheRuleHoldsThroughStepsRestartsAndRestores(t *testing.T) {
 			trusted: seed%3 == 0,
 			records: map[instant]time.Time{},
 		}
-		w.line = advance(nil, nil, w.vote(), true, true)
+		w.line = advance(nil, nil, w.vote(), true)
 
 		for range 6 {
 			w.live(w.pick(time.Hour, 8*time.Hour, 2*day, 30*day) * w.pick(1, -1))

@@ -8,7 +8,6 @@ import (
 
 	"github.com/stelelog/stele/internal/engine/setting"
 	"github.com/stelelog/stele/internal/notify"
-	"github.com/stelelog/stele/internal/since"
 )
 
 // A restore is a start from the time of its backup. Restored records keep their append times, so the
@@ -60,7 +59,7 @@ func (l *line) uneventful() bool { return len(l.steps) == 0 && l.hold == 0 && l.
 func (l line) inherit(p line, taken instant) (added line, skipped time.Duration) {
 	now := l.wall().earliest
 	p.steady = span{taken, taken}
-	p = p.resume(vote{clocks: []span{{now, now}}, nodes: 1, mayHold: true})
+	p = p.resume(vote{clocks: []span{{now, now}}, nodes: 1})
 	p.settle(true, false)
 	if behind := p.wall().earliest - now; behind > MaxOffset {
 		p.follow(behind) // a hold would move the time of day of a cluster that may be serving
@@ -154,11 +153,8 @@ func (c *Clock) savedLine(key string) (*line, error) {
 }
 
 // Past returns the time of day for a backup, and what Inherit needs besides. That is nil if the clocks were never
-// set, and below cluster version 8. It works on a client too. Errors are those of Fetch.
+// set. It works on a client too. Errors are those of Fetch.
 func (c *Clock) Past(ctx context.Context) (time.Time, []byte, error) {
-	if c.env.Meta.ClusterVersion() < since.ClockSetbacks {
-		return c.Now(), nil, nil
-	}
 	r, err := c.Fetch(ctx)
 	if err != nil {
 		return time.Time{}, nil, err
@@ -178,11 +174,8 @@ func CheckPast(past []byte) error {
 }
 
 // Inherit continues the time of a backup, given the results of Past. A restore calls it before it publishes its
-// topics, and adds the result, in ms, to the lag of each store. It does nothing below cluster version 8.
+// topics, and adds the result, in ms, to the lag of each store.
 func (c *Clock) Inherit(ctx context.Context, taken time.Time, past []byte) (lag int64, _ error) {
-	if c.env.Meta.ClusterVersion() < since.ClockSetbacks {
-		return 0, nil
-	}
 	r, err := c.Fetch(ctx)
 	p := new(line)
 	if err == nil && past != nil {

@@ -45,7 +45,7 @@ func (l line) resume(v vote) line {
 	}
 
 	switch gap := now - l.wall().earliest; {
-	case now < l.least() && v.mayHold:
+	case now < l.least():
 		l.step(-l.doubt())
 		l.setback = 0
 		l.hold = l.steady.earliest + Probation

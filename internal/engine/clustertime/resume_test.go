@@ -14,8 +14,7 @@ const (
 
 // restart resumes a line with a vote of version 7.
 func restart(l line, v vote) line {
-	v.mayHold = true
-	return advance(nil, &l, v, true, true)
+	return advance(nil, &l, v, true)
 }
 
 func synchronized(v vote) vote {
@@ -50,7 +49,6 @@ func TestWhatAStartCounts(t *testing.T) {
 	require.Equal(t, today+day, l.correct(synchronized(voteOf(today+day, 1, 0))).steady.earliest, "the clock is synchronized after the start")
 	l = restart(l, voteOf(today+day, 1, unset))
 	require.Equal(t, []time.Duration{today, 0}, []time.Duration{l.wall().earliest, l.doubt()}, "a clock that is not set confirms no downtime")
-	require.Zero(t, advance(nil, &saved, voteOf(today, 1, unset), true, true).hold, "version 6 has no holds")
 }
 
 func TestAFastClockBesideOneThatIsNotSetEndsNothingEarly(t *testing.T) {
@@ -87,19 +85,19 @@ func TestRetentionKeepsUpOnADeviceThatIsSetAtEveryBoot(t *testing.T) {
 func TestASlowClockThatIsOutvotedMakesUpNoDowntime(t *testing.T) {
 	const now, slow = firstCheckpoint + time.Hour, 30 * time.Second
 	clocksAt := func(times ...instant) vote {
-		v := vote{nodes: 3, mayHold: true}
+		v := vote{nodes: 3}
 		for _, at := range times {
 			v.clocks = append(v.clocks, span{at, at})
 		}
 		return v
 	}
 	before := clocksAt(now, now-slow)
-	running := advance(nil, nil, before, true, true)
+	running := advance(nil, nil, before, true)
 	saved, err := decodeLine(running.checkpoint(before).append(nil))
 	require.NoError(t, err)
 	later := now + time.Second
 	for _, v := range []vote{clocksAt(later, later-slow), clocksAt(later, later-slow, later)} {
-		resumed := advance(nil, saved, v, true, true)
+		resumed := advance(nil, saved, v, true)
 		require.Equal(t, running.steady.add(time.Second), resumed.steady)
 		require.Equal(t, v.best(), resumed.wall().earliest)
 	}

@@ -13,7 +13,6 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/engine/setting"
 	"github.com/stelelog/stele/internal/reserved"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 )
 
@@ -136,7 +135,7 @@ func (r Reading) lag() time.Duration { return r.line.lag - r.line.doubt() }
 
 // LagOf returns Steady.Lag of a topic, for a backup. It works on a client too.
 func (c *Clock) LagOf(ctx context.Context, topic string, config metastore.TopicConfig) (int64, error) {
-	if !keepsDeadlines(topic, config) || !c.shares() {
+	if !keepsDeadlines(topic, config) {
 		return 0, nil
 	}
 	r, err := c.fetch(ctx, topic)
@@ -146,13 +145,10 @@ func (c *Clock) LagOf(ctx context.Context, topic string, config metastore.TopicC
 // SetLag gives the lag from a backup to a topic that is about to be restored, so that its deadlines
 // keep their times of day. It does nothing if a topic has the name, since the restore will fail.
 func (c *Clock) SetLag(ctx context.Context, topic string, config metastore.TopicConfig, lag int64) error {
-	if !keepsDeadlines(topic, config) || (lag == 0 && !c.shares()) {
+	if !keepsDeadlines(topic, config) {
 		return nil
 	}
 
-	if err := c.env.Meta.Require(since.ClusterTime); err != nil {
-		return err
-	}
 	if _, err := c.env.Meta.FindTopic(ctx, topic); !errors.Is(err, metastore.ErrTopicNotFound) {
 		return err
 	}

@@ -7,7 +7,6 @@ import (
 	"fmt"
 
 	"github.com/stelelog/stele/internal/once"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -34,29 +33,18 @@ func ProbeResponse(h *once.History) []byte { return binary.AppendUvarint(nil, h.
 
 // Change sends a request that must take effect at most once, and must not undo a later change.
 // build returns the request with a ticket.
-//
-// Below cluster version 9 the ticket is zero. An attempt with an unknown outcome is then the last,
-// unless the request is Idempotent even so.
 func Change(ctx context.Context, h Host, build func(once.Ticket) Request) ([]byte, error) {
 	return ChangeIf(ctx, h, new(once.Ticket), func() error { return nil }, build)
 }
 
-// ChangeIf is like Change, but first calls check, and returns its error. From cluster version 9, a change
-// that check has not seen causes ErrConflict.
+// ChangeIf is like Change, but first calls check, and returns its error. A change that check has not
+// seen causes ErrConflict.
 //
 // It keeps the request's ticket in *ticket, which must be zero at first. A later call with that ticket
 // repeats the same request without a check, and so learns its outcome. If the ticket has expired, the error
 // also matches once.ErrExpired, and says nothing about the earlier calls.
 func ChangeIf(ctx context.Context, h Host, ticket *once.Ticket, check func() error, build func(once.Ticket) Request) ([]byte, error) {
 	env := h.Env()
-	if env.Meta.ClusterVersion() < since.RequestIDs {
-		if err := check(); err != nil {
-			return nil, err
-		}
-		q := build(once.Ticket{})
-		q.Writes = true
-		return h.Call(ctx, q)
-	}
 
 	if ticket.ID == 0 {
 		seen, err := probe(ctx, h, build(once.Probe()))

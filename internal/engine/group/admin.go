@@ -14,7 +14,6 @@ import (
 	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/internal/engine/machine/groupstate"
 	"github.com/stelelog/stele/internal/labeled"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
@@ -147,7 +146,7 @@ func (s *Service) Reset(ctx context.Context, group, name string, to topic.Start,
 // Seek is like Reset, but also moves a group whose consumers are running. Once it has returned,
 // their commits and transactions for earlier deliveries from those partitions fail with
 // ErrRevoked. Within a round trip, the owners lose the partitions as after a timeout, and get
-// them back at the new offsets. It needs cluster version 6.
+// them back at the new offsets.
 //
 // A missing group gives ErrNotFound, and one with Kafka clients as members ErrActive.
 func (s *Service) Seek(ctx context.Context, group, name string, to topic.Start, partitions ...uint32) error {
@@ -167,9 +166,6 @@ func everywhere(start topic.Start) starts { return func(uint32) topic.Start { re
 
 func (s *Service) move(ctx context.Context, op groupstate.Op, group, name string, to starts, partitions []uint32) error {
 	topics, err := s.source.Topics(ctx, name)
-	if err == nil && op == groupstate.OpSeek {
-		err = s.env.Meta.Require(since.GroupSeek)
-	}
 	if err != nil {
 		return err
 	}
@@ -277,16 +273,13 @@ func (s *Service) Delete(ctx context.Context, group string) error {
 }
 
 // DeleteOffsets removes a group's offsets in a topic, durably. It succeeds if there are
-// none. It needs cluster version 5.
+// none.
 //
 // Errors include ErrNotFound, metastore.ErrTopicNotFound, and ErrActive if a member lists
 // the topic. Kafka clients other than consumers list every topic.
 func (s *Service) DeleteOffsets(ctx context.Context, group, name string) (err error) {
 	defer func() { err = wrap(err, "delete offsets", group) }()
 	topics, err := s.source.Topics(ctx, name)
-	if err == nil {
-		err = s.env.Meta.Require(since.GroupMetadata)
-	}
 	if err != nil {
 		return err
 	}

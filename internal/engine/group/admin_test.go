@@ -1,7 +1,6 @@
 package group_test
 
 import (
-	"context"
 	"fmt"
 	"strings"
 	"testing"
@@ -96,15 +95,6 @@ func TestTopicLimitChangesNothing(t *testing.T) {
 	})
 }
 
-func TestVersionGate(t *testing.T) {
-	run(t, 1, 1, func(t *testing.T, f *fixture) {
-		ctx, cancel := context.WithTimeout(f.ctx, time.Second)
-		defer cancel()
-		_, err := f.node().NewConsumer(ctx, stele.ConsumerConfig{Group: "g", Topics: []string{"orders"}})
-		require.ErrorAs(t, err, new(*stele.ClusterVersionError))
-	}, func(cfg *stele.Config) { cfg.MaxVersion = 3 })
-}
-
 func TestDeleteOffsets(t *testing.T) {
 	run(t, 1, 1, func(t *testing.T, f *fixture) {
 		n := f.node()
@@ -124,15 +114,4 @@ func TestDeleteOffsets(t *testing.T) {
 		f.Restart(0)
 		f.requireOffsets(1)
 	})
-}
-
-func TestGroupsAtVersion4(t *testing.T) {
-	run(t, 1, 1, func(t *testing.T, f *fixture) {
-		f.write(2, 0)
-		f.consume(2)
-		ctx, cancel := context.WithTimeout(f.ctx, time.Second)
-		defer cancel()
-		require.ErrorAs(t, f.node().DeleteGroupOffsets(ctx, "g", "orders"), new(*stele.ClusterVersionError))
-		f.requireOffsets(2)
-	}, func(cfg *stele.Config) { cfg.MaxVersion = 4 })
 }

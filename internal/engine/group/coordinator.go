@@ -16,7 +16,6 @@ import (
 	"github.com/stelelog/stele/internal/engine/machine/groupstate"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/once"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -58,9 +57,6 @@ func (c *coordinator) Handle(ctx context.Context, request []byte) (response []by
 	}
 
 	if !r.Op.IsQuery() {
-		if err := c.env.Meta.Require(r.Needs()); err != nil {
-			return nil, raftlog.Retry(err) // the caller's metadata are ahead
-		}
 		return c.propose(ctx, r)
 	}
 
@@ -342,7 +338,7 @@ func (c *coordinator) resizes() (commands []groupstate.Request) {
 			continue
 		}
 
-		if n <= r.Partitions || !s.readsAll || c.env.Meta.ClusterVersion() < since.GroupSeek {
+		if n <= r.Partitions || !s.readsAll {
 			r.Partitions = n
 			commands = append(commands, r)
 			continue

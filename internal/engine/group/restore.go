@@ -5,7 +5,6 @@ import (
 	"errors"
 
 	"github.com/stelelog/stele/internal/engine/machine/groupstate"
-	"github.com/stelelog/stele/internal/since"
 )
 
 // Restore stores the positions of a group without members, in one command. Given no
@@ -19,14 +18,8 @@ func (s *Service) Restore(ctx context.Context, group string, topics []groupstate
 	case err != nil:
 		return err
 	case len(topics) > 0:
-		op := groupstate.OpRestore
-		if err := s.env.Meta.Require(since.GroupMetadata); err != nil {
-			if op = groupstate.OpReset; len(topics) > op.MaxTopics() { // the caller has ruled out metadata
-				return err
-			}
-		}
 		return c.update(ctx, func(g *groupstate.Group) (groupstate.Request, error) {
-			return groupstate.Request{Op: op, Topics: topics}, s.evictCrashed(ctx, c, g)
+			return groupstate.Request{Op: groupstate.OpRestore, Topics: topics}, s.evictCrashed(ctx, c, g)
 		})
 	}
 

@@ -12,7 +12,6 @@ import (
 	"github.com/stelelog/stele/internal/engine/machine/groupstate"
 	"github.com/stelelog/stele/internal/labeled"
 	"github.com/stelelog/stele/internal/once"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -20,7 +19,7 @@ import (
 )
 
 // A Service is a node's part in consumer groups. Its methods are safe for
-// concurrent use and need cluster version 4.
+// concurrent use.
 type Service struct {
 	topics  *topic.Manager
 	source  tap.Source
@@ -104,7 +103,7 @@ type client struct {
 // client finds a group's coordinator. If the cluster has never had a group, it
 // creates the hidden topic or returns ErrNotFound.
 func (s *Service) client(ctx context.Context, group string, create bool) (client, error) {
-	if err := s.checkGroup(ctx, group); err != nil {
+	if err := consume.CheckGroupName("group", group); err != nil {
 		return client{}, err
 	}
 	t, err := s.coordinators(ctx, create)
@@ -116,23 +115,6 @@ func (s *Service) client(ctx context.Context, group string, create bool) (client
 	}
 	index := topic.PartitionOf([]byte(group), uint32(len(t.Partitions)))
 	return client{Service: s, to: ext.Partition{Incarnation: t.Incarnation, Index: index}, group: group}, nil
-}
-
-// checkGroup validates a name. One that is no topic name needs cluster version 5.
-func (s *Service) checkGroup(ctx context.Context, name string) error {
-	narrow := consume.CheckName("group", name)
-	if err := consume.CheckGroupName("group", name); err != nil || narrow == nil {
-		return err
-	}
-	if s.env.Meta.ClusterVersion() < since.GroupMetadata {
-		if _, err := s.source.Topics(ctx); err != nil { // catch up
-			return err
-		}
-	}
-	if s.env.Meta.ClusterVersion() < since.GroupMetadata {
-		return narrow
-	}
-	return nil
 }
 
 // call sends a request. Its error matches groupstate.ErrChanged only if the caller may start over.
@@ -188,9 +170,6 @@ func (c client) describe(ctx context.Context) (*groupstate.Group, error) {
 
 // summary is like describe, but may leave out all that groupstate.Group.Summary does.
 func (c client) summary(ctx context.Context) (*groupstate.Group, error) {
-	if c.env.Meta.ClusterVersion() < since.GroupMetadata {
-		return c.describe(ctx)
-	}
 	r, err := c.call(ctx, groupstate.Request{Op: groupstate.OpSummary, Member: groupstate.Member{Node: c.env.Node, Process: c.process}})
 	return r.Group, err
 }

@@ -13,7 +13,6 @@ import (
 	"github.com/stelelog/stele/internal/engine/deliver/spool"
 	"github.com/stelelog/stele/internal/engine/machine/copystate"
 	"github.com/stelelog/stele/internal/notify"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 )
@@ -78,9 +77,6 @@ func (s *Service) admit(items []copystate.Item, untilDrain bool) (*spool.Write, 
 // a restart, unless the decommission is cancelled. It does not block.
 func (s *Service) Drain() uint64 {
 	g := &s.gate
-	if s.env.Meta.ClusterVersion() < since.Extensions {
-		return uint64(s.spool.Backlog())
-	}
 
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -30,7 +30,6 @@ import (
 	"github.com/stelelog/stele/internal/engine/overload"
 	"github.com/stelelog/stele/internal/engine/wire"
 	"github.com/stelelog/stele/internal/notify"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -146,7 +145,7 @@ func Open(m *topic.Manager, cfg Config) (_ *Service, err error) {
 }
 
 // Accept stores all of the records or none, and returns when they are synced to the
-// local disk, or on a disposable node delivered. It needs cluster version 4. See stele.Node.Accept for details.
+// local disk, or on a disposable node delivered. See stele.Node.Accept for details.
 func (s *Service) Accept(ctx context.Context, topic string, records ...topic.Record) (Delivery, error) {
 	return s.accept(ctx, topic, nil, records)
 }
@@ -290,13 +289,13 @@ func (s *Service) awaitMetadata(ctx context.Context) error {
 			return raftlog.Retry(ext.Ended(s.env.Life))
 		}
 		if notify.Closed(meta.CaughtUp()) {
-			return meta.Require(since.Extensions)
+			return nil
 		}
 
 		// With a leader in sight, catching up is worth a longer wait.
 		waited := time.Since(s.opened) - startupGrace
 		if leader, _ := meta.Leader(); (waited >= 0 && leader == 0) || waited >= s.env.CallTimeout {
-			return meta.Require(since.Extensions)
+			return nil
 		}
 		_ = clock.Sleep(ctx, startupGrace/30, meta.CaughtUp()) // the loop checks ctx
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// From cluster version 4, a leader enforces Retention.Age with three entries:
+// A leader enforces Retention.Age with three entries:
 //
 //	expire      records below an offset are no longer served; may start a segment
 //	log start   segments that hold only expired records are removed

@@ -186,23 +186,6 @@ func (p *Partition) StampAt(at storage.Offset) (stamp int64, next storage.Offset
 	return batch.Of(frame.Payload).Stamp(), frame.NextOffset(), nil
 }
 
-// StampBefore returns the append time of the record before end. If that record is corrupt it
-// uses the one at end, which is no older.
-func (p *Partition) StampBefore(end storage.Offset) (stamp int64, known bool) {
-	for _, at := range []storage.Offset{end - 1, end} {
-		read, err := p.group.Log().ReadAt(at, 1, nil)
-		var damage *storage.DamageError
-		if errors.As(err, &damage) {
-			continue
-		}
-		if frame := firstData(read.Frames); err == nil && frame != nil {
-			return batch.Of(frame.Payload).Stamp(), true
-		}
-		break
-	}
-	return 0, false
-}
-
 // StampOf returns the earliest append time that is not before t, in Unix ms.
 func StampOf(t time.Time) int64 {
 	ms := t.UnixMilli()

@@ -41,6 +41,7 @@ func TestExpiredBatchLeavesNoSequenceGap(t *testing.T) {
 		}
 		require.NoError(t, produce(other, "other"))
 		late.By.Add(int64(topic.ProducerExpiry + time.Hour))
+		rig.Pass(15 * time.Second) // the cluster time follows the clocks
 		require.NoError(t, produce(other, "later"))
 
 		var deaf atomic.Bool

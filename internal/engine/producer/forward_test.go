@@ -39,7 +39,7 @@ func (c interceptedCaller) Call(ctx context.Context, to raftlog.NodeID, method s
 	return next()
 }
 
-// forwardCluster has three nodes at version 4 and the topic "orders".
+// forwardCluster has three nodes and the topic "orders".
 type forwardCluster struct {
 	*rig.Cluster
 	orders metastore.Topic
@@ -54,7 +54,6 @@ func newForwardCluster(t *testing.T, partitions, replicas uint32, configure ...f
 			f(cfg)
 		}
 	})
-	c.UpgradeTo(4)
 	var err error
 	c.orders, err = c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Partitions: partitions, Replicas: replicas})
 	require.NoError(t, err)

@@ -30,6 +30,7 @@ func TestAReplacedProducerDoesNotFenceTheNewerOne(t *testing.T) {
 		second := rig.NewProducer(t, c.Node(1), topic.ProducerConfig{Name: "biller"})
 		require.NoError(t, produce(second))
 		late.By.Add(int64(topic.ProducerExpiry + time.Hour)) // the partition forgets both
+		rig.Pass(15 * time.Second)                           // the cluster time follows the clocks
 		require.NoError(t, produce(other))
 		var fenced *topic.FencedError
 		require.ErrorAs(t, produce(first), &fenced)

@@ -54,7 +54,7 @@ func TestFailedQueueDoesNotReuseSequences(t *testing.T) {
 				p := rig.NewProducer(t, c.Node(leader.ID%3+1), topic.ProducerConfig{Name: name})
 				var wrong atomic.Bool
 				c.OnCall(func(_, _ raftlog.NodeID, method string) error {
-					if method == "topic.produce" && wrong.Swap(false) {
+					if method == "topic.forward" && wrong.Swap(false) {
 						return topic.ErrTopicDeleted // although it is not deleted
 					}
 					return nil

@@ -212,6 +212,7 @@ func TestProducersSurviveBeingForgotten(t *testing.T) {
 			_, err := p.Produce(t.Context(), "orders", rig.Record("before"))
 			require.NoError(t, err)
 			late.By.Add(int64(topic.ProducerExpiry + time.Hour))
+			rig.Pass(15 * time.Second) // the cluster time follows the clocks
 			_, err = other.Produce(t.Context(), "orders", rig.Record("later"))
 			require.NoError(t, err)
 			_, err = p.Produce(t.Context(), "orders", rig.Record("after"))

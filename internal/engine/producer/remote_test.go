@@ -11,7 +11,6 @@ import (
 
 	"github.com/stelelog/stele/internal/engine/producer/forward"
 	"github.com/stelelog/stele/internal/engine/rig"
-	"github.com/stelelog/stele/internal/engine/wire"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -87,7 +86,7 @@ func TestAnOutageThatIsOverDelaysNoRetry(t *testing.T) {
 		require.NoError(t, produce(time.Second))
 		var refusals atomic.Int64
 		c.OnCall(func(_, _ raftlog.NodeID, method string) error {
-			if method == wire.MethodProduce || method == forward.MethodForward {
+			if method == forward.MethodForward {
 				if refusals.Add(-1) >= 0 {
 					return raftlog.Retry(&raftlog.NotLeaderError{})
 				}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -78,7 +79,7 @@ func TestSplitCallLeavesNoHole(t *testing.T) {
 				defer cancel()
 				var requests atomic.Int64
 				c.OnCall(func(_, _ raftlog.NodeID, method string) error {
-					if method != "topic.produce" || requests.Add(1) != 3 {
+					if method != "topic.forward" || requests.Add(1) != 3 {
 						return nil
 					}
 					if tc.err == nil {
@@ -86,7 +87,7 @@ func TestSplitCallLeavesNoHole(t *testing.T) {
 					}
 					return tc.err
 				})
-				p := rig.NewProducer(t, n, topic.ProducerConfig{MaxBatchBytes: 1 << 10, Anonymous: tc.anonymous})
+				p := rig.NewProducer(t, n, topic.ProducerConfig{MaxBatchBytes: 1 << 10, MaxInFlight: 1, Anonymous: tc.anonymous})
 				records, values := sequentialRecords(10, 900)
 				_, err := p.Produce(ctx, "orders", records...)
 				var partial *topic.PartialError
@@ -101,13 +102,33 @@ func TestSplitCallLeavesNoHole(t *testing.T) {
 	}
 }
 
+// refusingCaller refuses the first request that carries a value. Requests may overtake each other, so
+// their order does not identify it.
+type refusingCaller struct {
+	topic.Caller
+	value   string
+	refused *atomic.Bool
+}
+
+func (c refusingCaller) Call(ctx context.Context, to raftlog.NodeID, method string, request []byte) ([]byte, error) {
+	if strings.Contains(string(request), c.value) && !c.refused.Swap(true) {
+		return nil, raftlog.Refused(errors.New("injected"))
+	}
+	return c.Caller.Call(ctx, to, method, request)
+}
+
 // Several batches are in flight when the leader is cut off. The first is refused
 // by the next leader, so the others must not be renumbered and sent again.
 func TestSplitCallDropsPipelinedBatches(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		c := rig.New(t, 3, 1)
 		// The leader admits one batch and rejects the second as overload.
-		c.Config = func(cfg *topic.Config) { cfg.MaxPendingBytes, cfg.NoHandBack = 1500, true }
+		records, values := sequentialRecords(4, 900)
+		refused := new(atomic.Bool)
+		c.Config = func(cfg *topic.Config) {
+			cfg.MaxPendingBytes, cfg.NoHandBack = 1500, true
+			cfg.Caller = refusingCaller{cfg.Caller, values[0], refused}
+		}
 		c.StartAll()
 		c.Create("orders", 1)
 		n := c.Leader("orders", 0)
@@ -115,15 +136,7 @@ func TestSplitCallDropsPipelinedBatches(t *testing.T) {
 		_, err := p.Produce(t.Context(), "orders", rig.Record("first"))
 		require.NoError(t, err)
 		rig.Pass(time.Second)
-		var refused atomic.Bool
-		c.OnCall(func(_, _ raftlog.NodeID, method string) error {
-			if method == "topic.produce" && !refused.Swap(true) {
-				return raftlog.Refused(errors.New("injected"))
-			}
-			return nil
-		})
 		c.Isolate(n.ID, true)
-		records, _ := sequentialRecords(4, 900)
 		result := make(chan error, 1)
 		go func() {
 			_, err := p.Produce(t.Context(), "orders", records...)
@@ -136,6 +149,7 @@ func TestSplitCallDropsPipelinedBatches(t *testing.T) {
 		c.Isolate(n.ID, false)
 		require.Error(t, <-result)
 		require.NoError(t, p.Close(t.Context()))
-		require.Equal(t, 1, len(n.Dump("orders", 0)))
+		require.True(t, refused.Load())
+		require.Equal(t, []string{"first"}, n.Dump("orders", 0))
 	})
 }

@@ -125,7 +125,7 @@ func (q *Queue) ReplayAt(ctx context.Context, offsets []storage.Offset) (err err
 	for p, offset := range offsets {
 		if offset > starts[p].Offset {
 			starts[p].Offset = offset
-		} else if q.service.format() >= queuestate.V2 {
+		} else {
 			starts[p].Offset = 0 // see replayStarts
 		}
 	}

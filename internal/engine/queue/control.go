@@ -26,7 +26,7 @@ func (q *Queue) Resume(ctx context.Context) (err error) {
 }
 
 func (q *Queue) setPaused(ctx context.Context, kind queuestate.Kind) error {
-	if err := q.service.require(ctx, kind.Format()); err != nil {
+	if err := q.service.check(ctx); err != nil {
 		return err
 	}
 	if _, err := q.service.change(ctx, q.home, queuestate.Op{Kind: kind, Queue: q.id}); err != nil {
@@ -41,7 +41,7 @@ func (q *Queue) Cancel(ctx context.Context, partition uint32, offset storage.Off
 	if offset < 0 {
 		return false, invalid.Field("offset", offset, "0 or more")
 	}
-	if err := q.service.require(ctx, queuestate.V3); err != nil {
+	if err := q.service.check(ctx); err != nil {
 		return false, err
 	}
 	if err := q.checkPartition(ctx, partition); err != nil {

@@ -144,8 +144,6 @@ func TestCancelsAndPausesSurviveABackup(t *testing.T) {
 
 		var archive bytes.Buffer
 		f.ok(backup.Write(f.ctx, f.node, &archive, backup.Config{}))
-		old := feature.Start(f.TB, 1, func(c *stele.Config) { c.MaxVersion = 5 }).Node(0)
-		require.ErrorAs(f, errOf(backup.Restore(f.ctx, old, backup.RestoreConfig{}, bytes.NewReader(archive.Bytes()))), new(*stele.ClusterVersionError))
 		node := feature.Start(f.TB, 1).Node(0)
 		f.ok(backup.Restore(f.ctx, node, backup.RestoreConfig{}, &archive))
 		f.use(node)
@@ -188,21 +186,4 @@ func TestPollAndSettleByReceipt(t *testing.T) {
 		c.Kill(1)
 		require.Equal(f, stele.OutcomeRetry, stele.OutcomeOf(errOf(f.q.ReceiveWithin(f.ctx, 1, 0))), "an unavailable partition is not an empty one")
 	})
-}
-
-func TestControlsWaitForVersion6(t *testing.T) {
-	feature.Run(t, 1, func(c *feature.Fixture) {
-		f := newFixture(c, c.Node(0), stele.TopicConfig{}, stele.QueueConfig{})
-		for _, err := range []error{f.q.Pause(f.ctx), f.q.Resume(f.ctx), f.q.Snooze(f.ctx, 0), errOf(f.q.Cancel(f.ctx, 0, 0))} {
-			require.ErrorAs(f, err, new(*stele.ClusterVersionError))
-		}
-		f.produce(0, numbered(0, 1)...)
-		defer f.work(1, func(_ context.Context, m queue.Message) error {
-			if m.Attempt == 1 {
-				return queue.Snooze(time.Second)
-			}
-			return nil
-		})()
-		require.EqualValues(f, 1, f.drained().Acked)
-	}, func(c *stele.Config) { c.MaxVersion = 5 })
 }

@@ -281,37 +281,30 @@ func TestRetryDelays(t *testing.T) {
 
 func TestHandlerVerdicts(t *testing.T) {
 	require.NoError(t, queue.Permanent(nil))
-	for _, version := range []uint64{4, 5} {
-		for _, dead := range []string{"", "dead"} {
-			virtual.Test(t, func(t *testing.T) {
-				c := topictest.Start(t, 1, func(cfg *stele.Config) { cfg.Tick, cfg.MaxVersion = 100*time.Millisecond, version })
-				f := newFixture(t, c.Node(0), stele.TopicConfig{}, stele.QueueConfig{DeadLetter: dead})
-				f.produce(0, numbered(0, 1)...)
-				began := time.Now()
-				defer f.work(1, func(_ context.Context, m stele.QueueMessage) error {
-					if m.Attempt == 1 {
-						return queue.RetryAfter(5*time.Second, nil)
-					}
-					assert.InDelta(f, 5, time.Since(began).Seconds(), 0.1)
-					return fmt.Errorf("wrapped: %w", queue.Permanent(errors.New(strings.Repeat("é", 1000))))
-				})()
-				s := f.drained()
-				switch totals := []int64{s.Acked, s.DeadLettered, s.Discarded}; {
-				case dead != "":
-					require.Equal(f, []int64{0, 1, 0}, totals)
-					last := map[uint64]string{4: "rejected", 5: "wrapped: " + strings.Repeat("é", 251)}[version]
-					headers := f.deadLetters()[0].Headers
-					require.Equal(f, last, string(headers[len(headers)-1].Value))
-				case version == 4:
-					require.Equal(f, []int64{1, 0, 0}, totals)
-					require.ErrorAs(f, f.q.SetConfig(f.ctx, stele.QueueConfig{}), new(*stele.ClusterVersionError))
-					require.ErrorAs(f, errOf(f.q.Redrive(f.ctx)), new(*stele.ClusterVersionError))
-					require.ErrorAs(f, errOf(f.node.CreateQueue(f.ctx, "tasks", "x", stele.QueueConfig{Timeout: time.Second})), new(*stele.ClusterVersionError))
-				default:
-					require.Equal(f, []int64{0, 0, 1}, totals)
+	for _, dead := range []string{"", "dead"} {
+		virtual.Test(t, func(t *testing.T) {
+			c := topictest.Start(t, 1, func(cfg *stele.Config) { cfg.Tick = 100 * time.Millisecond })
+			f := newFixture(t, c.Node(0), stele.TopicConfig{}, stele.QueueConfig{DeadLetter: dead})
+			f.produce(0, numbered(0, 1)...)
+			began := time.Now()
+			defer f.work(1, func(_ context.Context, m stele.QueueMessage) error {
+				if m.Attempt == 1 {
+					return queue.RetryAfter(5*time.Second, nil)
 				}
-			})
-		}
+				assert.InDelta(f, 5, time.Since(began).Seconds(), 0.1)
+				return fmt.Errorf("wrapped: %w", queue.Permanent(errors.New(strings.Repeat("é", 1000))))
+			})()
+			s := f.drained()
+			switch totals := []int64{s.Acked, s.DeadLettered, s.Discarded}; {
+			case dead != "":
+				require.Equal(f, []int64{0, 1, 0}, totals)
+				last := "wrapped: " + strings.Repeat("é", 251)
+				headers := f.deadLetters()[0].Headers
+				require.Equal(f, last, string(headers[len(headers)-1].Value))
+			default:
+				require.Equal(f, []int64{0, 0, 1}, totals)
+			}
+		})
 	}
 }
 
@@ -485,28 +478,5 @@ func TestRunNamesTheRecordWhenTooManyHandlersHang(t *testing.T) {
 		require.ErrorAs(f, f.q.Run(f.ctx, hang), &failed)
 		require.Equal(f, group.RecordError{Topic: "tasks", Offset: limit - 1, Err: failed.Err}, *failed)
 		require.EqualValues(f, limit, f.status().Delayed)
-	})
-}
-
-func TestUpgradeKeepsLeasesAndDelays(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
-		version := uint64(4)
-		c := topictest.Start(t, 1, func(cfg *stele.Config) { cfg.Tick, cfg.MaxVersion = 100*time.Millisecond, version })
-		f := newFixture(t, c.Node(0), stele.TopicConfig{Partitions: 2}, stele.QueueConfig{Visibility: 10 * time.Second})
-		f.produce(1, numbered(0, 3)...)
-		held := f.receive(3)
-		require.NoError(f, f.q.Nack(f.ctx, time.Hour, held[0]))
-		require.NoError(f, f.q.Extend(f.ctx, 20*time.Second, held[1]))
-		time.Sleep(11 * time.Second)
-		require.ErrorIs(f, f.q.Ack(f.ctx, held[2]), stele.ErrStaleReceipt)
-
-		version = 5
-		c.Restart(0)
-		f.use(c.Node(0))
-		time.Sleep(15 * time.Second)
-		require.NoError(f, f.q.Ack(f.ctx, held[1]))
-		require.NoError(f, f.q.SetConfig(f.ctx, stele.QueueConfig{Timeout: time.Second}))
-		require.Equal(f, 2, f.receive(1)[0].Attempt)
-		require.EqualValues(f, 1, f.status().Delayed)
 	})
 }

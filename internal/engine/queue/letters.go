@@ -9,7 +9,6 @@ import (
 	"github.com/stelelog/stele/internal/engine/deliver/deadletter"
 	"github.com/stelelog/stele/internal/engine/machine/copystate"
 	"github.com/stelelog/stele/internal/engine/machine/queuestate"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
@@ -93,7 +92,7 @@ func (m *mailbox) letterAt(v *topic.View, p uint32) DeadLetter {
 // CountLetters implements stele.Queue.CountLetters.
 func (q *Queue) CountLetters(ctx context.Context) (n int, err error) {
 	defer q.annotate(&err, "count the dead letters of")
-	if err := q.service.requireVersion(ctx, since.DeadLetterLedgers); err != nil {
+	if err := q.service.check(ctx); err != nil {
 		return 0, err
 	}
 	response, err := q.service.call(ctx, q.home, queuestate.Op{Kind: kindLetters, Queue: q.id})
@@ -132,7 +131,7 @@ func (q *Queue) RedriveLetter(ctx context.Context, offset storage.Offset) (redri
 // DiscardLetter implements stele.Queue.DiscardLetter.
 func (q *Queue) DiscardLetter(ctx context.Context, offset storage.Offset) (err error) {
 	defer q.annotate(&err, "discard a dead letter of")
-	if err := q.service.requireVersion(ctx, since.DeadLetterLedgers); err != nil {
+	if err := q.service.check(ctx); err != nil {
 		return err
 	}
 	_, err = q.settleOne(ctx, true, offset)

@@ -15,7 +15,6 @@ import (
 	"github.com/stelelog/stele/internal/engine/store/postponed"
 	"github.com/stelelog/stele/internal/engine/store/stores"
 	"github.com/stelelog/stele/internal/invalid"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/storage"
 )
 
@@ -78,9 +77,6 @@ func (q *Queue) visitPages(ctx context.Context, state JobState, cursor string, v
 
 	n, err := s.partitions(ctx, q.home)
 	if err != nil {
-		return err
-	}
-	if err := s.env.Meta.Require(since.QueueFormat3); err != nil {
 		return err
 	}
 

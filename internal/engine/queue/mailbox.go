@@ -12,7 +12,6 @@ import (
 	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/internal/engine/machine/copystate"
 	"github.com/stelelog/stele/internal/engine/machine/queuestate"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
@@ -44,8 +43,7 @@ type mailbox struct {
 	window  copystate.Range // in which ledgers are read; it includes offsets
 	targets []mailTarget    // by partition
 
-	marksOnly bool // the cluster is below version 7, so ledgers have no gaps
-	stale     bool // reads need not be linearizable
+	stale bool // reads need not be linearizable
 }
 
 // A mailTarget is the ledger of a partition, within mailbox.window.
@@ -57,7 +55,7 @@ type mailTarget struct {
 // openMailbox returns the letters from a position up to the present end.
 func (q *Queue) openMailbox(ctx context.Context, from topic.Start) (*mailbox, error) {
 	s := q.service
-	if err := s.require(ctx, queuestate.V2); err != nil {
+	if err := s.check(ctx); err != nil {
 		return nil, err
 	}
 
@@ -132,7 +130,6 @@ func (m *mailbox) prepare(ctx context.Context) (err error) {
 	m.window = m.offsets
 	m.epoch = now.Epoch
 	m.targets = make([]mailTarget, n)
-	m.marksOnly = m.env.Meta.ClusterVersion() < since.DeadLetterLedgers
 	return err
 }
 
@@ -225,32 +222,12 @@ func (m *mailbox) know(ctx context.Context, p uint32) (err error) {
 
 	ctx, cancel := clock.CancelAfter(ctx, m.env.CallTimeout)
 	defer cancel()
-	if m.marksOnly {
-		t.Ledger, err = m.readMark(ctx, p)
-	} else {
-		t.Ledger, err = m.remote(p).Read(ctx, m.window, m.stale)
-	}
+	t.Ledger, err = m.remote(p).Read(ctx, m.window, m.stale)
 	if err != nil {
 		return fmt.Errorf("partition %d: %w", p, unchanged(err))
 	}
 	t.known = true
 	return nil
-}
-
-// readMark reads a ledger below cluster version 7, by offering a batch without marks.
-func (m *mailbox) readMark(ctx context.Context, p uint32) (copystate.Ledger, error) {
-	to := m.remote(p).To
-	var last copystate.Mark
-	err := m.retry(ctx, func() (err error) {
-		last, _, err = copystate.Offer(ctx, m.host, to, copystate.Span{Stream: m.stream}, m.batchOf(to, []pendingLetter{{}}))
-		return err
-	})
-
-	next := ext.Mark{Epoch: last.Epoch, Offset: storage.Offset(last.Sequence)}
-	if err == nil && next.Offset > 0 && next.Epoch != m.epoch {
-		next, err = m.host.Resume(ctx, m.stream.Source, next)
-	}
-	return copystate.Ledger{Epoch: m.epoch, Settled: copystate.Ranges(nil).Add(copystate.Range{To: next.Offset})}, err
 }
 
 // settledEverywhere returns the offsets that hold no waiting letter according to all ledgers. If a partition
@@ -270,7 +247,7 @@ func (m *mailbox) settledEverywhere(ctx context.Context) copystate.Ranges {
 func (m *mailbox) tryKnowAll(ctx context.Context) bool {
 	ctx, cancel := clock.CancelAfter(ctx, patience)
 	defer cancel()
-	return !m.marksOnly && m.knowAll(ctx) == nil
+	return m.knowAll(ctx) == nil
 }
 
 func (m *mailbox) knowAll(ctx context.Context) error {

@@ -10,10 +10,6 @@ import (
 
 // PeekConfig is like Config, but wakes no replica. Its result may be stale.
 func (q *Queue) PeekConfig(ctx context.Context) (Config, error) {
-	if q.service.newest() < queuestate.V2 { // the settings cannot change yet
-		return configOf(q.settings), nil
-	}
-
 	request := newRequest(queuestate.V2, q.home, staleStatus, queuestate.Op{Kind: kindStatus, Queue: q.id})
 	request.Idempotent = true
 	response, err := q.service.host.Call(ctx, request)

@@ -18,8 +18,7 @@ type Queue struct {
 	identity
 	service *Service
 	topic   string
-	// settings are as first seen. But for the name, they are current only while the
-	// cluster uses queuestate.V1, which cannot change them.
+	// settings are as first seen. Only the name is certain to be current.
 	settings   queuestate.Settings
 	poller     poller
 	callQueues callQueues
@@ -69,7 +68,7 @@ func (q *Queue) Status(ctx context.Context) (s Status, err error) {
 	}
 
 	s.Config = configOf(q.settings)
-	format := q.service.newest()
+	const format = queuestate.V3
 	var mu sync.Mutex
 	err = eachPartition(n, func(p uint32) error {
 		response, err := q.service.callIn(ctx, format, q.partition(p), queuestate.Op{Kind: kindStatus, Queue: q.id})
@@ -120,7 +119,7 @@ func (q *Queue) updateOp(ctx context.Context, cfg Config) (queuestate.Op, error)
 	if err != nil {
 		return queuestate.Op{}, err
 	}
-	if err := q.service.require(ctx, queuestate.V2); err != nil {
+	if err := q.service.check(ctx); err != nil {
 		return queuestate.Op{}, err
 	}
 	if err := q.service.admit(ctx, settings); err != nil {
@@ -151,7 +150,7 @@ func (q *Queue) restart(ctx context.Context, starts []ext.Mark) error {
 func (q *Queue) replayStarts(ctx context.Context, from topic.Start) ([]ext.Mark, error) {
 	t := metastore.Topic{Name: q.topic, Incarnation: q.home.Incarnation}
 	starts, err := q.service.resolve(ctx, t, from)
-	if err != nil || from == topic.FromEnd() || q.service.format() < queuestate.V2 {
+	if err != nil || from == topic.FromEnd() {
 		return starts, err
 	}
 

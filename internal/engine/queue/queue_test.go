@@ -367,14 +367,6 @@ func TestBadInput(t *testing.T) {
 	})
 }
 
-func TestNeedsClusterVersion4(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
-		node := topictest.Start(t, 1, func(cfg *stele.Config) { cfg.MaxVersion = 3 }).Node(0)
-		require.NoError(t, errOf(node.CreateTopic(t.Context(), "tasks", stele.TopicConfig{})))
-		require.ErrorAs(t, errOf(node.CreateQueue(t.Context(), "tasks", "q", stele.QueueConfig{})), new(*stele.ClusterVersionError))
-	})
-}
-
 func TestIdleWorkersWriteNothing(t *testing.T) {
 	withNode(t, stele.TopicConfig{Partitions: 2}, stele.QueueConfig{}, func(f *fixture, _ *topictest.Cluster) {
 		before := f.logBytes()

@@ -118,7 +118,7 @@ func (q *Queue) ReceiveWithin(ctx context.Context, limit int, wait time.Duration
 func (q *Queue) survey(ctx context.Context) []report {
 	ctx, cancel := clock.CancelAfter(ctx, patience)
 	defer cancel()
-	format := q.service.format()
+	format := usualFormat
 	reports := make([]report, q.service.knownPartitions(q.home))
 	_ = eachPartition(len(reports), func(p uint32) error {
 		response, err := q.service.callIn(ctx, format, q.partition(p), queuestate.Op{Kind: queuestate.Lease, Queue: q.id})
@@ -281,13 +281,13 @@ func (q *Queue) watch(p uint32, known source) {
 	if q.service.leads(q.partition(p)) {
 		origin = localWatch
 	}
-	request := newRequest(q.service.format(), q.partition(p), origin, queuestate.Op{Kind: kindWatch, Queue: q.id})
+	request := newRequest(usualFormat, q.partition(p), origin, queuestate.Op{Kind: kindWatch, Queue: q.id})
 	request.Once = true
 	request.Timeout = pollTime + min(env.CallTimeout, pollTime)
 	response, err := q.service.host.Call(env.Life, request)
 	r := report{watch: true, available: int(newDecoder(response).UvarintMax(queuestate.MaxUnsettled)), err: err}
 	if known.doubted && r.available > 0 {
-		request = newRequest(q.service.format(), q.partition(p), 0, queuestate.Op{Kind: queuestate.Ack, Queue: q.id})
+		request = newRequest(usualFormat, q.partition(p), 0, queuestate.Op{Kind: queuestate.Ack, Queue: q.id})
 		request.Once = true
 		// It must wait for the link as a lease would. Otherwise a worker would drop a lease that is merely queued.
 		request.Bulk = &netaddr.Bulk{Flow: &q.deliveries}

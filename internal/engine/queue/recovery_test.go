@@ -2,7 +2,6 @@ package queue_test
 
 import (
 	"context"
-	"fmt"
 	"testing"
 	"time"
 
@@ -16,13 +15,7 @@ import (
 )
 
 func TestForcedRecovery(t *testing.T) {
-	for _, version := range []uint64{4, 5} {
-		t.Run(fmt.Sprint("version ", version), func(t *testing.T) { testForcedRecovery(t, version) })
-	}
-}
-
-func testForcedRecovery(t *testing.T, version uint64) {
-	testcluster.Run(t, testcluster.Options{Config: func(c *stele.Config) { c.MaxVersion = version }}, func(c *testcluster.Cluster) {
+	testcluster.Run(t, testcluster.Options{}, func(c *testcluster.Cluster) {
 		c.StartAll()
 		f := newFixture(c.T, c.Node(1), stele.TopicConfig{Partitions: 2}, stele.QueueConfig{DeadLetter: "dead"})
 		f.produce(1, numbered(0, 2)...)
@@ -65,15 +58,12 @@ func testForcedRecovery(t *testing.T, version uint64) {
 		assert.Equal(f, ext.Mark{Epoch: 1}, resume(2, 1), "a partition that was added again")
 
 		f.ok(f.node.SetRetention(f.ctx, "tasks", stele.Retention{Age: time.Second}))
-		if version >= 5 { // the end of the old epoch outlasts its records
-			c.Sleep(2 * time.Minute)
-			_, err := f.node.NewReader(f.ctx, stele.TopicPartition{Topic: "tasks", Partition: 1}, stele.FromOffset(2))
-			require.ErrorAs(f, err, new(*stele.OutOfRangeError))
-			require.EqualValues(f, 2, resume(1, 99).Offset)
-			return
-		}
-		c.Eventually(func() bool { return resume(1, 99).Offset != 2 }, "the log is trimmed")
-		require.EqualValues(f, 5, resume(1, 99).Offset, "below the start, so that reading fails")
+
+		// The end of the old epoch outlasts its records.
+		c.Sleep(2 * time.Minute)
+		_, err = f.node.NewReader(f.ctx, stele.TopicPartition{Topic: "tasks", Partition: 1}, stele.FromOffset(2))
+		require.ErrorAs(f, err, new(*stele.OutOfRangeError))
+		require.EqualValues(f, 2, resume(1, 99).Offset)
 	})
 }
 

@@ -14,7 +14,6 @@ import (
 	calls "github.com/stelelog/stele/internal/engine/request"
 	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/internal/netaddr"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
@@ -50,7 +49,7 @@ func (q *Queue) settleIf(ctx context.Context, discard bool, match func(DeadLette
 	if match == nil {
 		return 0, invalid.Field("match", "<nil>", "a function")
 	}
-	if err := q.service.requireVersion(ctx, since.DeadLetterLedgers); err != nil {
+	if err := q.service.check(ctx); err != nil {
 		return 0, err
 	}
 	return q.settleAll(ctx, discard, match)
@@ -64,7 +63,7 @@ func (q *Queue) settleAll(ctx context.Context, discard bool, match func(DeadLett
 	m.window.From = 0 // removed letters wait no more
 
 	n, err := m.settle(ctx, discard, match)
-	if n > 0 && !m.marksOnly {
+	if n > 0 {
 		ctx, cancel := clock.CancelAfter(ctx, patience)
 		defer cancel()
 		_, _ = q.CountLetters(ctx) // it ends the problem and tidies the ledgers, as the next periodic count would
@@ -78,15 +77,11 @@ func (q *Queue) settleOne(ctx context.Context, discard bool, offset storage.Offs
 		return false, unchanged(err)
 	}
 
-	letter, overtakes, err := m.find(ctx, offset)
+	letter, err := m.find(ctx, offset)
 	if err != nil {
 		return false, err
 	}
 
-	// A mark at this letter would also settle the older one that waits.
-	if overtakes && !letter.Redriven {
-		return false, m.appendCopy(ctx, letter)
-	}
 	if !letter.Redriven {
 		if _, err := m.settle(ctx, discard, func(DeadLetter) bool { return true }); err != nil {
 			return false, err
@@ -103,49 +98,28 @@ func (q *Queue) settleOne(ctx context.Context, discard bool, offset storage.Offs
 	return true, nil
 }
 
-// find returns the letter at an offset, and narrows m to it. It reports whether the letter cannot be settled,
-// because an older one of its partition waits and the cluster has only marks.
-func (m *mailbox) find(ctx context.Context, offset storage.Offset) (letter DeadLetter, overtakes bool, err error) {
+// find returns the letter at an offset, and narrows m to it.
+func (m *mailbox) find(ctx context.Context, offset storage.Offset) (letter DeadLetter, err error) {
 	missing := invalid.Field("offset", int64(offset), "that of one of the queue's dead letters")
 	if offset < m.offsets.From || offset >= m.offsets.To {
-		return letter, false, missing
+		return letter, missing
 	}
 
-	one := copystate.Range{From: offset, To: offset + 1}
-	m.window = one
-	m.offsets.To = one.To
-	if !m.marksOnly {
-		m.offsets = one
-	}
+	m.offsets = copystate.Range{From: offset, To: offset + 1}
+	m.window = m.offsets
 
 	found := false
-	older := make([]bool, len(m.targets))
 	err = m.list(ctx, true, func(l DeadLetter) bool {
 		if l.Offset == offset {
 			letter = l
 			found = true
-		} else if !l.Redriven {
-			older[l.Origin.Partition] = true
 		}
 		return true
 	})
-
-	m.offsets = one
 	if err == nil && !found {
-		return letter, false, missing
+		return letter, missing
 	}
-	return letter, older[letter.Origin.Partition], unchanged(err)
-}
-
-// appendCopy sends a letter back without settling it.
-func (m *mailbox) appendCopy(ctx context.Context, l DeadLetter) error {
-	producer, err := m.topics.NewProducer(topic.ProducerConfig{Codec: m.env.Admit.Limit.CopyCodec(l.Size())})
-	if err != nil {
-		return err
-	}
-	defer producer.Close(ctx)
-	_, err = producer.ProduceTo(ctx, m.of, l.Origin.Partition, m.addressed(l))
-	return err
+	return letter, unchanged(err)
 }
 
 // addressed returns a letter as it is appended to the queue's topic.
@@ -283,20 +257,9 @@ func (d *redrive) offer(ctx context.Context, p uint32, run copystate.Range, lett
 	if !d.discard {
 		batch = d.batchOf(remote.To, letters)
 	}
-	mark := func(next storage.Offset) copystate.Mark {
-		return copystate.Mark{Epoch: d.epoch, Sequence: uint64(next)}
-	}
 
 	err = d.retry(ctx, func() (err error) {
-		if d.marksOnly {
-			_, done, err = copystate.Offer(ctx, d.host, remote.To, copystate.Span{
-				Stream: d.stream,
-				First:  mark(letters[0].offset + 1),
-				Last:   mark(run.To),
-			}, batch)
-		} else {
-			done, err = remote.Settle(ctx, run, batch)
-		}
+		done, err = remote.Settle(ctx, run, batch)
 		doubt = doubt || unknown(err)
 		return err
 	})

@@ -2,7 +2,6 @@ package queue
 
 import (
 	"context"
-	"errors"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -14,8 +13,6 @@ import (
 	"github.com/stelelog/stele/internal/engine/machine/queuestate"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/once"
-	"github.com/stelelog/stele/internal/since"
-	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 )
@@ -23,8 +20,6 @@ import (
 // pollTime bounds a long poll, and the interval at which an idle server looks for
 // removed records.
 const pollTime = 3 * time.Second
-
-var errBehind = raftlog.Retry(errors.New("the partition's leader has not learned of the new cluster version yet"))
 
 // A server serves a partition's queues for one term of its leader.
 type server struct {
@@ -71,9 +66,9 @@ func (s *server) Run(ctx context.Context) {
 	s.cache.drop(s)
 }
 
-// commandFormat returns a format that holds the state and that all replicas can apply.
+// commandFormat returns a format that holds the state.
 func (s *server) commandFormat() queuestate.Format {
-	f := s.format() // this node's metadata may be behind that of an earlier leader
+	f := usualFormat
 	s.view(func(st *queuestate.State) { f = max(f, st.Format) })
 	return f
 }
@@ -82,12 +77,6 @@ func (s *server) Handle(ctx context.Context, body []byte) (response []byte, err 
 	format, limit, op, err := decodeRequest(body)
 	if err != nil {
 		return nil, err
-	}
-	if format > s.newest() && format > s.commandFormat() {
-		return nil, errBehind
-	}
-	if op.Ticket.ID != 0 && s.env.Meta.ClusterVersion() < since.RequestIDs {
-		return nil, errBehind
 	}
 	if op.Ticket == once.Probe() {
 		s.view(func(st *queuestate.State) { response = ext.ProbeResponse(&st.History) })

@@ -10,7 +10,6 @@ import (
 
 	"github.com/stelelog/stele/internal/engine/clustertime"
 	"github.com/stelelog/stele/internal/engine/machine/queuestate"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 )
@@ -313,7 +312,7 @@ func (c *committer) choose(r *request) error {
 				}
 			}
 			record = (*held).record(next.Offset)
-			if only, ok := (*held).only[next.Offset]; ok && only != def.Name && c.format >= queuestate.V2 {
+			if only, ok := (*held).only[next.Offset]; ok && only != def.Name {
 				item.Lease = queuestate.Skip
 				record = nil
 			}
@@ -369,11 +368,9 @@ func (c *committer) commit(ctx context.Context, batch []*request) error {
 	}
 	command.Start, _, _ = c.leader.Bounds() // zero bounds remove nothing
 
-	// Recount applies to commands from V2 on, but nodes know it only from since.QueueFormat3.
-	recount := c.format >= queuestate.V2 && c.env.Meta.ClusterVersion() >= since.QueueFormat3
 	for _, r := range batch {
 		command.Format = max(command.Format, r.format)
-		if recount && r.op.Kind.NeedsRecount() {
+		if r.op.Kind.NeedsRecount() {
 			command.Ops = append(command.Ops, queuestate.Op{Kind: queuestate.Recount})
 		}
 		if r.op.Kind != queuestate.Lease {
@@ -400,7 +397,7 @@ func (c *committer) commit(ctx context.Context, batch []*request) error {
 	ops := result.Ops
 	for _, r := range batch {
 		var own queuestate.OpResult
-		if recount && r.op.Kind.NeedsRecount() {
+		if r.op.Kind.NeedsRecount() {
 			ops = ops[1:]
 		}
 		if r.op.Kind != queuestate.Lease {

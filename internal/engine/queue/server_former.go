@@ -10,7 +10,6 @@ import (
 	"github.com/stelelog/stele/internal/engine/wire"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/settingrecord"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -49,7 +48,7 @@ func (s *server) update(ctx context.Context, r *request) ([]byte, error) {
 	}
 
 	leaves := old.DeadLetter != "" && old.DeadLetter != r.op.Definitions[0].DeadLetter
-	if leaves && s.env.Meta.ClusterVersion() >= since.Declarations {
+	if leaves {
 		if err := s.formerTopics(old.Name).Add(ctx, old.DeadLetter); err != nil {
 			return nil, raftlog.Retry(wire.WithoutOutcome(err)) // the queue is unchanged
 		}

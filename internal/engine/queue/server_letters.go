@@ -19,7 +19,6 @@ import (
 	"github.com/stelelog/stele/internal/engine/machine/queuestate"
 	"github.com/stelelog/stele/internal/labeled"
 	"github.com/stelelog/stele/internal/problem"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -307,10 +306,6 @@ func (s *server) watchLetters(ctx context.Context) {
 
 // countAll calls countLetters for the current and former dead-letter topics of each queue.
 func (s *server) countAll(ctx context.Context, stale bool) error {
-	if s.env.Meta.ClusterVersion() < since.DeadLetterLedgers {
-		return nil
-	}
-
 	queues := map[queuestate.Token]queuestate.Settings{}
 	s.view(func(st *queuestate.State) {
 		for _, q := range st.Queues {
@@ -355,9 +350,6 @@ func (s *server) serveLetters(ctx context.Context, id queuestate.Token) ([]byte,
 	}
 	if err := s.env.Meta.Barrier(ctx); err != nil {
 		return nil, unchanged(err)
-	}
-	if err := s.env.Meta.Require(since.DeadLetterLedgers); err != nil {
-		return nil, err
 	}
 
 	settings, err := s.settingsOf(id)

@@ -146,7 +146,7 @@ func (s *server) delayForParking(op queuestate.Op) queuestate.Op {
 func (p *parker) run(ctx context.Context) {
 	clock.Loop(ctx, nil, func() clock.Wake {
 		woken := p.postponed.Wait()
-		if p.stores.Load() == nil || p.commandFormat() < queuestate.V2 {
+		if p.stores.Load() == nil {
 			return clock.Wake{On: woken}
 		}
 

@@ -28,7 +28,10 @@ func (q *Queue) Nack(ctx context.Context, delay time.Duration, messages ...Messa
 	if err := job.CheckWait("delay", delay, 0); err != nil {
 		return err
 	}
-	return q.settle(ctx, q.service.nackKind(q.service.stop.Reason() != nil), delay, messages)
+	if q.service.stop.Reason() != nil { // the stop may be the cause, so the attempt does not count
+		return q.settle(ctx, queuestate.Snooze, delay, messages)
+	}
+	return q.settle(ctx, queuestate.Nack, delay, messages)
 }
 
 // AckReceipts implements stele.Queue.AckReceipts.
@@ -55,7 +58,7 @@ func (q *Queue) Snooze(ctx context.Context, delay time.Duration, messages ...Mes
 	if err := job.CheckWait("delay", delay, 0); err != nil {
 		return err
 	}
-	if err := q.service.require(ctx, queuestate.V3); err != nil {
+	if err := q.service.check(ctx); err != nil {
 		return err
 	}
 	return q.settle(ctx, queuestate.Snooze, delay, messages)
@@ -73,9 +76,6 @@ func (q *Queue) Extend(ctx context.Context, d time.Duration, messages ...Message
 // Reject implements stele.Queue.Reject.
 func (q *Queue) Reject(ctx context.Context, messages ...Message) (err error) {
 	defer q.annotate(&err, "reject in")
-	if q.service.format() < queuestate.V2 && q.settings.DeadLetter == "" {
-		return errNoDeadLetter()
-	}
 	if err = q.settle(ctx, queuestate.Reject, 0, messages); errors.Is(err, queuestate.ErrNoDeadLetter) && refused(err) {
 		return errNoDeadLetter()
 	}
@@ -151,7 +151,7 @@ func (q *Queue) settleIn(ctx context.Context, p uint32, op queuestate.Op, first 
 	}
 	// An Ack is sent on its own only if the shared request had no effect and may be retried.
 	if op.Kind != queuestate.Ack || (r.err != nil && !unknown(r.err) && !refused(r.err)) {
-		r.verdicts, r.err = q.service.host.Call(ctx, newRequest(q.service.format(), q.partition(p), 0, op))
+		r.verdicts, r.err = q.service.host.Call(ctx, newRequest(usualFormat, q.partition(p), 0, op))
 	}
 
 	// After a lost response, no later error proves that nothing was settled.
@@ -180,7 +180,7 @@ func (q *Queue) settleIn(ctx context.Context, p uint32, op queuestate.Op, first 
 func (q *Queue) repeat(ctx context.Context, p uint32, op queuestate.Op) ([]byte, error) {
 	verdicts, err := q.service.call(ctx, q.partition(p), op)
 	if err != nil || achieved(op.Kind, queuestate.Gone) == achieved(op.Kind, queuestate.Stale) ||
-		!slices.Contains(verdicts, queuestate.Gone) || q.service.newest() < queuestate.V3 {
+		!slices.Contains(verdicts, queuestate.Gone) {
 		return verdicts, err
 	}
 

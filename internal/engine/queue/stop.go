@@ -68,23 +68,10 @@ func (w *worker) returnIfStuck(m Message, returned <-chan struct{}) {
 		return
 	}
 
-	if w.service.newest() >= queuestate.V3 { // otherwise only the lease can hide it
-		ctx, cancel := clock.CancelAfter(env.Life, env.CallTimeout)
-		defer cancel()
-		if err := w.settle(ctx, queuestate.Snooze, duration(leaseTiming(&m).Visibility), []Message{m}); err != nil {
-			w.warn("could not return a queue message; it loses an attempt", m, err)
-		}
+	ctx, cancel := clock.CancelAfter(env.Life, env.CallTimeout)
+	defer cancel()
+	if err := w.settle(ctx, queuestate.Snooze, duration(leaseTiming(&m).Visibility), []Message{m}); err != nil {
+		w.warn("could not return a queue message; it loses an attempt", m, err)
 	}
 	w.holder.set(false)
-}
-
-// nackKind returns the operation that retries a message later, and counts the attempt unless it is excused.
-func (s *Service) nackKind(excused bool) queuestate.Kind {
-	switch {
-	case !excused:
-		return queuestate.Nack
-	case s.newest() >= queuestate.V3:
-		return queuestate.Snooze
-	}
-	return queuestate.Release // it has no delay
 }

@@ -73,3 +73,16 @@ func TestRetrier(t *testing.T) {
 		})
 	}
 }
+
+func TestAWriteThatMayHaveHadEffectIsNotRefused(t *testing.T) {
+	for writes, want := range map[bool]raftlog.Outcome{true: raftlog.OutcomeUnknown, false: raftlog.OutcomeRefused} {
+		virtual.Test(t, func(t *testing.T) {
+			attempts := []error{raftlog.Unknown(errors.New("no response")), raftlog.Refused(errors.New("no"))}
+			err := Retrier{Again: Transient, Writes: writes, Life: t.Context()}.Do(t.Context(), func() (err error) {
+				err, attempts = attempts[0], attempts[1:]
+				return err
+			})
+			require.Equal(t, want, raftlog.OutcomeOf(err))
+		})
+	}
+}

@@ -6,7 +6,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
@@ -37,25 +36,15 @@ func StartForMoves(t *testing.T, n int, seed uint64, config func(*topic.Config))
 		}
 	}
 	c.StartAll()
-	c.Upgrade()
+	c.WaitCaughtUp()
 	return c
 }
 
-// Upgrade raises the cluster version to one that supports moves.
-func (c *Cluster) Upgrade() { c.UpgradeTo(2) }
-
-// UpgradeTo raises the version of the cluster.
-func (c *Cluster) UpgradeTo(version uint64) {
+// WaitCaughtUp waits until the metadata of every running node has caught up.
+func (c *Cluster) WaitCaughtUp() {
 	c.T.Helper()
-	Settle(c.T, "the version", func() bool {
-		all := true
-		for _, n := range c.Running() {
-			if leader, _ := n.Meta.Leader(); leader == n.ID {
-				all = n.Meta.SetVersion(c.T.Context(), version) == nil && all
-			}
-			all = n.Meta.ClusterVersion() >= version && notify.Closed(n.Meta.CaughtUp()) && all
-		}
-		return all
+	Settle(c.T, "caught up", func() bool {
+		return !slices.ContainsFunc(c.Running(), func(n *Node) bool { return !n.Meta.AppliedCaughtUp() })
 	})
 }
 

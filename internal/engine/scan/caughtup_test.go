@@ -114,14 +114,6 @@ func TestViewHasEveryAcknowledgedRecord(t *testing.T) {
 	})
 }
 
-// A cluster of the oldest version that has topic readers knows all the requests.
-func TestViewAtClusterVersion4(t *testing.T) {
-	run(t, 3, stele.TopicConfig{Partitions: 3, Replicas: 1}, func(t *testing.T, f *fixture) {
-		want := f.write("orders", 2, 0, 1, 2)
-		require.ElementsMatch(t, want, f.caughtUp(f.viewOn(f.Node(1), allOrders)))
-	}, func(cfg *stele.Config) { cfg.MaxVersion = 4 })
-}
-
 func TestViewNeedsNoRecordBeforeItsStart(t *testing.T) {
 	run(t, 1, stele.TopicConfig{Partitions: 2}, func(t *testing.T, f *fixture) {
 		f.write("orders", 3, 0, 1)

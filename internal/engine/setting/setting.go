@@ -1,5 +1,5 @@
 // Package setting changes cluster-wide settings for work that one lost response must not fail, such as
-// a restore. It needs cluster version 6.
+// a restore.
 package setting
 
 import (

@@ -18,7 +18,6 @@ import (
 	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/internal/engine/machine/txnstate"
 	"github.com/stelelog/stele/internal/engine/txn"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 )
@@ -121,15 +120,6 @@ func TestConcurrentTransactionsShareEntries(t *testing.T) {
 
 func TestConcurrentTransactionsArriveOnceAndWhole(t *testing.T) {
 	run(t, 3, func(f *fixture) { f.crowd(f.pool(), 256, 4, func() {}) })
-}
-
-func TestTransactionsShareNothingBeforeVersion7(t *testing.T) {
-	run(t, 1, func(f *fixture) {
-		p := f.pool()
-		f.crowd(p, 64, 2, func() {})
-		_, _, entries := p.count()
-		f.Equal(64*2, entries)
-	}, func(cfg *stele.Config) { cfg.MaxVersion = since.SharedCommits - 1 })
 }
 
 func TestSharedCommitsSurviveTheirLeader(t *testing.T) {

@@ -39,8 +39,7 @@ var (
 	errNotCommitted = raftlog.Refused(errors.New("txn: Wait needs a successful Commit"))
 )
 
-// A Service is a node's part in transactions. Its methods are safe for concurrent use
-// and need cluster version 4.
+// A Service is a node's part in transactions. Its methods are safe for concurrent use.
 type Service struct {
 	host   ext.Host
 	env    ext.Env

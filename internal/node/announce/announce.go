@@ -10,7 +10,6 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -57,7 +56,7 @@ func Zone(ctx context.Context, meta *metastore.Store, self raftlog.NodeID, zone 
 	clock.Loop(ctx, meta.CaughtUp(), func() clock.Wake {
 		_, changed := meta.Watch()
 		m, ok := meta.Member(self)
-		if ok && m.Zone != zone && meta.ClusterVersion() >= since.Resizing {
+		if ok && m.Zone != zone {
 			if err := meta.SetZone(ctx, self, m.Nonce, zone); err != nil {
 				log.Debug("cannot record the zone; retrying", zap.Error(err))
 				return clock.Wake{After: time.Second}

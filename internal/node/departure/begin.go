@@ -9,7 +9,6 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 )
 
@@ -67,7 +66,7 @@ func propose(ctx context.Context, meta *metastore.Store, m metastore.Member, req
 	}
 
 	// This change fails if a member has died, returned or begun to leave since the checks.
-	if checked && !m.Liveness.Leaving() && meta.ClusterVersion() >= since.CheckedDepartures {
+	if checked && !m.Liveness.Leaving() {
 		m.Liveness.Departure = to
 		m.Liveness.Automatic = false
 		return meta.ChangeMember(ctx, seen, m)

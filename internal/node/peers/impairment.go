@@ -8,7 +8,6 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
 )
@@ -68,7 +67,7 @@ func (n *Network) RecordImpairments(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		if leader, _ := meta.Leader(); leader != self || meta.ClusterVersion() < since.Impairments {
+		if leader, _ := meta.Leader(); leader != self {
 			continue
 		}
 		for _, m := range meta.Members() {
@@ -110,7 +109,7 @@ type Admitter struct {
 // is never a candidate for replicas. A replacement is not delayed, because its
 // predecessor might return meanwhile; probes cover it a few seconds later.
 func (a Admitter) Admit(ctx context.Context, joiner metastore.Admission) (metastore.Member, error) {
-	if joiner.Replaces != 0 || a.ClusterVersion() < since.Impairments || a.Net.callBack(ctx, joiner) {
+	if joiner.Replaces != 0 || a.Net.callBack(ctx, joiner) {
 		return a.Store.Admit(ctx, joiner)
 	}
 	return a.AdmitUnreached(ctx, joiner)

@@ -14,8 +14,7 @@ import (
 // Wire formats of probes and relayed traffic. "v" is an unsigned varint, and "s" a
 // string of at most 255 bytes preceded by its length as a varint.
 //
-// A probe is a call with an empty request. Releases before cluster version 5 refuse
-// it, and are sent nothing else that is described here. The response is:
+// A probe is a call with an empty request. The response is:
 //
 //	version 1 | responder's node v | disk 1 | count v | node that it can relay to v ... | watchable 1
 //

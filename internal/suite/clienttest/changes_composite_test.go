@@ -292,7 +292,7 @@ func setupChanges() []change {
 				return w.status().Config.Visibility == time.Hour
 			},
 			undo:   func(w *trial) { w.NoError(w.queue(w.Current()).SetConfig(w.Ctx, stele.QueueConfig{})) },
-			traits: membersOnly | repeated,
+			traits: membersOnly,
 		},
 		{
 			name: "Replica.Load",

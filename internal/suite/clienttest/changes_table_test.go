@@ -291,9 +291,8 @@ func recordChanges() []change {
 				}
 				return err
 			},
-			done:   (*trial).nameTaken,
-			undo:   (*trial).claimName,
-			traits: repeated,
+			done: (*trial).nameTaken,
+			undo: (*trial).claimName,
 		},
 		{
 			name: "Node.Accept",

@@ -21,7 +21,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/internal/testkit/bucket"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
@@ -57,7 +56,6 @@ const (
 	revised                       // it names a revision, so a request that outlives its call undoes nothing
 	unprovable                    // the opposite change may leave the outcome unknown even with request IDs
 	sentOnce                      // it is in no log, so it has no request ID, and any fault leaves the outcome unknown
-	repeated                      // without request IDs it is sent again all the same, and may then undo the opposite change
 	membersOnly                   // clients do not have it
 	local                         // it trusts the local metadata, by contract
 	keepsTopic                    // only its setup is news to a lagging node, not a new topic
@@ -109,30 +107,17 @@ const (
 func TestAChangeTakesEffectOnceAndItsResultIsTrue(t *testing.T) {
 	longtest.SkipSlow(t)
 	for _, c := range changes() {
-		for _, version := range []uint64{since.RequestIDs - 1, metastore.NewestVersion} {
-			if longtest.Quick() && (c.traits&sample == 0 || version < since.RequestIDs) {
-				continue
-			}
-
-			// The list of mutants names these cases, so a new cluster version must not rename them.
-			name := fmt.Sprint("v", version)
-			if version == metastore.NewestVersion {
-				name = "newest"
-			}
-			t.Run(c.name+"/"+name, func(t *testing.T) { tryFaults(t, c, version) })
+		if longtest.Quick() && c.traits&sample == 0 {
+			continue
 		}
+		t.Run(c.name, func(t *testing.T) { tryFaults(t, c) })
 	}
 }
 
-func tryFaults(t *testing.T, c change, version uint64) {
-	if c.traits&repeated != 0 && version < since.RequestIDs {
-		c.undo = nil
-	}
-
+func tryFaults(t *testing.T, c change) {
 	member := &faultyLink{}
 	client := &faultyLink{}
 	configure := func(cfg *stele.Config) {
-		cfg.MaxVersion = version
 		cfg.NoRebalance = true
 		if cfg.Name == fmt.Sprint("node-", faultyMember) {
 			cfg.Observer = true
@@ -143,7 +128,7 @@ func tryFaults(t *testing.T, c change, version uint64) {
 
 	feature.Run(t, 3, func(f *feature.Fixture) {
 		f.Allow(time.Hour)
-		w := &trial{Fixture: f, change: c, Assertions: require.New(f), ids: version >= since.RequestIDs && c.traits&sentOnce == 0}
+		w := &trial{Fixture: f, change: c, Assertions: require.New(f), ids: c.traits&sentOnce == 0}
 		w.producers = map[*stele.Node]*stele.Producer{}
 		w.schedulers = map[*stele.Node]*schedule.Scheduler{}
 		defer w.explainFailure()

@@ -14,12 +14,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/pipenet"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/kafka"
-	"github.com/stelelog/stele/topic/kv"
+	"github.com/stelelog/stele/topic/mirror"
 	"github.com/stelelog/stele/topic/schedule"
 	"github.com/stelelog/stele/topic/service"
 	"github.com/stelelog/stele/topic/typed"
@@ -51,13 +52,16 @@ var applicationDrills = []drill{{
 		upgraded := false
 		c := startSimulated(t, 3, func(cfg *stele.Config) {
 			if cfg.Name == "node-1" && !upgraded {
-				cfg.MaxVersion = 4
+				cfg.MaxVersion = since.MirrorStreams - 1
 			}
 		})
 		node, started := c.Node(0), make(chan error, 1)
 		go func() {
 			s, err := service.Start(t.Context(), node, service.Config{Wait: true}, func(ctx context.Context, s *service.Service) error {
-				return feature.ErrOf(kv.Open(ctx, s.Node, "keys", kv.Config{}))
+				if _, err := s.Node.EnsureTopic(ctx, "t", stele.TopicConfig{}); err != nil {
+					return err
+				}
+				return feature.ErrOf(mirror.Sources(ctx, s.Node, "t"))
 			})
 			if err == nil {
 				err = s.Stop(t.Context())

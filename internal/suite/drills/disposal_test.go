@@ -12,7 +12,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
@@ -102,20 +101,22 @@ var disposalDrills = []drill{{
 		return node, finish
 	},
 }, {
-	code: "disposal_pending", subject: stele.ProblemSubject{Node: "node-0"}, detail: "version",
-	cause: func(t *testing.T) (*stele.Node, func()) {
-		version := uint64(since.Disposal - 1)
-		c := startSimulated(t, 2, func(cfg *stele.Config) {
-			cfg.Disposable = true
-			if cfg.Name == "node-1" {
-				cfg.MaxVersion = version
-			}
+	code: "disposal_pending", subject: stele.ProblemSubject{Node: "node-0"}, detail: "accepted earlier",
+	cause: func(t *testing.T) (*stele.Node, func()) { // it becomes disposable before it can deliver what it has accepted
+		disposable := false
+		f := feature.Start(t, 3, func(cfg *stele.Config) {
+			cfg.NoRebalance = true
+			cfg.Disposable = disposable && cfg.Name == "node-0"
 		})
-		return c.Node(0), func() {
-			c.Close(1)
-			version = 0
-			c.Start(1)
-		}
+		f.Create("t", stele.TopicConfig{Partitions: 3, Replicas: 1})
+		partition := ledBy(f, "t", 1)
+		f.Kill(1)
+		f.OK(f.Node(0).AcceptTo(f.Ctx, "t", partition, feature.Words("a")...))
+
+		f.Stop(0)
+		disposable = true
+		f.Restart(0)
+		return f.Node(0), func() { f.Restart(1) }
 	},
 }, {
 	code: "zone_indispensable", detail: "zone a has 2 of the 4 votes", skip: longtest.SkipSlow,

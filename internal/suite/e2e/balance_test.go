@@ -129,7 +129,6 @@ func TestLeadersSpreadUnlessDisabled(t *testing.T) {
 	}{
 		"NoRebalance":       {func(cfg *stele.Config) { cfg.NoRebalance = true }, []int{2, 2, 2}, true},
 		"NoLeaderRebalance": {fixedLeaders, []int{6, 0, 0}, false},
-		"version 7":         {func(cfg *stele.Config) { cfg.MaxVersion = 7 }, []int{6, 0, 0}, true},
 	} {
 		testcluster.Run(t, testcluster.Options{Nodes: 1, Config: tc.config}, func(c *testcluster.Cluster) {
 			c.StartAll()

@@ -434,11 +434,6 @@ func TestProduceOnceRefusesInvalidUse(t *testing.T) {
 		r.requireStored(0, nil)
 		require.NoError(t, produce(stele.ProducerConfig{Anonymous: true}, strings.Repeat("x", 1024)))
 	})
-	testcluster.Run(t, testcluster.Options{Nodes: 1, Config: func(cfg *stele.Config) { cfg.MaxVersion = 4 }}, func(c *testcluster.Cluster) {
-		c.StartAll()
-		_, err := c.Node(0).CreateTopic(c.T.Context(), "once", stele.TopicConfig{DeduplicationWindow: time.Minute})
-		require.ErrorAs(c.T, err, new(*stele.ClusterVersionError))
-	})
 }
 
 // Concurrent calls share entries as those of Produce do, and known duplicates need none.

@@ -17,7 +17,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/pipenet"
 	"github.com/stelelog/stele/internal/testkit/simfs"
@@ -222,7 +221,7 @@ func TestJoinAtTheAddressOfADeadMember(t *testing.T) {
 		serves(t, nodes)
 
 		// Joins need a cluster version that all founders must announce first.
-		_, err = nodes[1].Internals().Await(t.Context(), "join", since.Membership)
+		_, err = nodes[1].Internals().Await(t.Context(), "join", 0)
 		require.NoError(t, err)
 
 		nodes[0].Abort()

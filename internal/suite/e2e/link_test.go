@@ -291,24 +291,3 @@ func TestDeadNodeIsNoBrokenLink(t *testing.T) {
 		}
 	})
 }
-
-func TestOlderReleaseIsNeitherRelayNorTarget(t *testing.T) {
-	for _, older := range []string{"node-1", "node-2"} {
-		registry := prometheus.NewRegistry()
-		config := func(cfg *stele.Config) {
-			cfg.Metrics = registry
-			if cfg.Name == older {
-				cfg.MaxVersion = 4
-			}
-		}
-		testcluster.Run(t, testcluster.Options{Config: config}, func(c *testcluster.Cluster) {
-			c.StartAll()
-			c.Sleep(2 * time.Second)
-			require.Equal(c.T, 1.0, metricSum(c, registry, "stele_link_up", "node", "node-3", "peer", older))
-			cutLink(c, 1, 2)
-			c.Sleep(8 * time.Second)
-			require.Zero(c.T, metricSum(c, registry, "stele_link_up", "node", "node-3", "peer", "node-2"))
-			require.Zero(c.T, metricSum(c, registry, "stele_link_relayed")+metricSum(c, registry, "stele_relay_bytes_total"))
-		})
-	}
-}

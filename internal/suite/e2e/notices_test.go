@@ -67,7 +67,7 @@ func TestNoticesOfMembers(t *testing.T) {
 		c.Events, c.Metrics = all.events(c.Name), registry
 		switch c.Name {
 		case "node-4":
-			c.MaxVersion = 1
+			c.MaxVersion = metastore.OldestVersion
 		case "node-5": // by mistake
 			c.Name, c.Metrics = "node-2", nil
 		}
@@ -101,7 +101,7 @@ func TestNoticesOfMembers(t *testing.T) {
 
 		older := c.Add()
 		c.Start(older)
-		needs := fmt.Sprintf("it supports command types up to 9, but the cluster needs %d: start a newer build", metastore.NewestCommand)
+		needs := fmt.Sprintf("it supports command types up to 78, but the cluster needs %d: start a newer build", metastore.NewestCommand)
 		told(stele.NoticeOlder, stele.MembershipNotice{Name: "node-4", Reason: needs})
 		c.Close(older)
 

@@ -56,42 +56,30 @@ func startForPrewrites(c *testcluster.Cluster) (values []string) {
 	return values
 }
 
-// Below cluster version 5, the journal must stay readable for releases without references.
 func TestLargeBatchesAreWrittenOnce(t *testing.T) {
 	longtest.SkipSlow(t)
-	for name, test := range map[string]struct {
-		maxVersion  uint64
-		count       int
-		least, most float64 // bytes written per payload byte and replica
-	}{
-		"newest":    {0, 400, 1, 1.2},
-		"version 4": {4, 50, 2, 10},
-	} {
-		t.Run(name, func(t *testing.T) {
-			const size = 30_000
-			opts := testcluster.Options{Config: func(cfg *stele.Config) {
-				// The sizes that a node reaches by default, without the small files that it starts with.
-				cfg.JournalBytes, cfg.SegmentBytes, cfg.MaxVersion = 128<<20, 0, test.maxVersion
-			}}
-			testcluster.Run(t, opts, func(c *testcluster.Cluster) {
-				startForPrewrites(c)
-				written := func() (bytes int64) {
-					for i := range c.Size() {
-						fs, dir := c.Member(i).FS, "/"+testcluster.Dir
-						bytes += fs.Counts(dir+"/topics/").BytesWritten + fs.Counts(dir+"/journal/").BytesWritten
-					}
-					return bytes
-				}
-				before := written()
-				produceLarge(c, 0, test.count, size)
-				c.Sleep(time.Second)
-				ratio := float64(written()-before) / float64(c.Size()*test.count*size)
-				c.T.Logf("%.3f bytes written per payload byte and replica", ratio)
-				require.True(c.T, test.least <= ratio && ratio <= test.most, "%.3f bytes per byte", ratio)
-				require.Equal(c.T, test.maxVersion == 0, hasReferences(c.T, c.Member(0).FS))
-			})
-		})
-	}
+	const count, size = 400, 30_000
+	opts := testcluster.Options{Config: func(cfg *stele.Config) {
+		// The sizes that a node reaches by default, without the small files that it starts with.
+		cfg.JournalBytes, cfg.SegmentBytes = 128<<20, 0
+	}}
+	testcluster.Run(t, opts, func(c *testcluster.Cluster) {
+		startForPrewrites(c)
+		written := func() (bytes int64) {
+			for i := range c.Size() {
+				fs, dir := c.Member(i).FS, "/"+testcluster.Dir
+				bytes += fs.Counts(dir+"/topics/").BytesWritten + fs.Counts(dir+"/journal/").BytesWritten
+			}
+			return bytes
+		}
+		before := written()
+		produceLarge(c, 0, count, size)
+		c.Sleep(time.Second)
+		ratio := float64(written()-before) / float64(c.Size()*count*size)
+		c.T.Logf("%.3f bytes written per payload byte and replica", ratio)
+		require.True(c.T, 1 <= ratio && ratio <= 1.2, "%.3f bytes per byte", ratio)
+		require.True(c.T, hasReferences(c.T, c.Member(0).FS))
+	})
 }
 
 // A replica that lost the only copy of acknowledged entries must not form a majority with one

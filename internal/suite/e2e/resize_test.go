@@ -145,25 +145,6 @@ func TestResizeIsNoticedByOpenProducers(t *testing.T) {
 	})
 }
 
-func TestResizeNeedsVersion4(t *testing.T) {
-	config := func(cfg *stele.Config) { cfg.MaxVersion, cfg.Zone = 3, "east" }
-	testcluster.Run(t, testcluster.Options{Nodes: 1, Config: config}, func(c *testcluster.Cluster) {
-		t, ctx := c.T, c.T.Context()
-		c.StartAll()
-		n, meta := c.Node(0), internalsOf(c.Node(0)).Meta
-		c.Eventually(func() bool { return meta.ClusterVersion() == 3 }, "version 3")
-		mustCreate(c, 0, "orders", 1)
-		gated := func(_ any, err error) { t.Helper(); require.ErrorAs(t, err, new(*stele.ClusterVersionError)) }
-		gated(n.AddPartitions(ctx, "orders", 2))
-		gated(n.SetReplicas(ctx, "orders", 0))
-		gated(n.CreateTopic(ctx, "table", stele.TopicConfig{Compact: true}))
-		gated(meta.SystemTopic(ctx, "+test", 1))
-		require.Zero(t, n.Topics()[0].MinReplicas)
-		require.Empty(t, n.Members()[0].Zone)
-		require.LessOrEqual(t, meta.NewestApplied(), metastore.NewestOf(3))
-	})
-}
-
 func TestRebuildAfter(t *testing.T) {
 	for name, tc := range map[string]struct {
 		config   func(*stele.Config)
@@ -174,7 +155,6 @@ func TestRebuildAfter(t *testing.T) {
 		"default":     {func(cfg *stele.Config) { cfg.RebuildAfter = 0 }, 15 * time.Minute, true},
 		"negative":    {func(cfg *stele.Config) { cfg.RebuildAfter = -1 }, time.Minute, false},
 		"NoRebalance": {func(cfg *stele.Config) { cfg.NoRebalance = true }, time.Minute, false},
-		"version 3":   {func(cfg *stele.Config) { cfg.MaxVersion = 3 }, time.Minute, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if name != "configured" {

@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
+	"github.com/stelelog/stele/metastore"
 )
 
 // nodeIDsOf returns the node IDs with a name in the metadata of member at.
@@ -56,25 +57,25 @@ func TestADiskIsLostWhilePartitionsMove(t *testing.T) {
 	})
 }
 
-// A disk is lost before the cluster has reached the version that admits nodes. The version
+// A disk is lost before the cluster has reached the newest version. The version
 // announced by the wiped node counts for its predecessor.
 //
 // Property: J17, C9
 func TestADiskIsLostBeforeTheVersionIsRaised(t *testing.T) {
-	k := &versionLimits{versions: map[string]uint64{"node-3": 1}}
+	k := &versionLimits{versions: map[string]uint64{"node-3": metastore.OldestVersion}}
 	testcluster.Run(t, testcluster.Options{Seed: 67, Config: k.config}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()
 		c.Sleep(20 * time.Second)
-		require.EqualValues(t, 1, version(c, 0))
+		require.EqualValues(t, metastore.OldestVersion, version(c, 0))
 		c.PowerLoss(2)
 		c.Wipe(2)
 		c.Sleep(3 * time.Minute)
-		require.EqualValues(t, 1, version(c, 0), "it may come back as it was")
+		require.EqualValues(t, metastore.OldestVersion, version(c, 0), "it may come back as it was")
 		k.versions = nil
 		c.Start(2)
 		c.Eventually(func() bool { return c.Node(2).Readiness().Ready() }, "it is taken in")
-		require.GreaterOrEqual(t, version(c, 0), uint64(2))
+		c.Eventually(func() bool { return version(c, 0) == metastore.NewestVersion }, "the version rises")
 		c.Eventually(func() bool { return len(nodeIDsOf(c, 0, 2)) == 1 }, "its old life is over")
 	})
 }

@@ -79,50 +79,6 @@ func TestSingleNodeRejectsIncompleteNetwork(t *testing.T) {
 	}
 }
 
-// Each call needs a cluster version that the last member to upgrade holds back.
-func TestCallsWaitForClusterVersion(t *testing.T) {
-	testcluster.Run(t, testcluster.Options{Nodes: 4, Config: func(cfg *stele.Config) { cfg.NoRebalance = true }}, func(c *testcluster.Cluster) {
-		t, ctx := c.T, c.T.Context()
-		c.StartWith(3, func(cfg *stele.Config) { cfg.MaxVersion = 1 })
-		c.StartAll()
-		n, hour := c.Node(0), stele.Retention{Age: time.Hour}
-		moved, err := n.CreateTopic(ctx, "moved", stele.TopicConfig{Replicas: 1})
-		require.NoError(t, err)
-		from := int(moved.Partitions[0].Replicas[0].Node - 1)
-		mustCreate(c, 0, "deleted", 1)
-
-		short, cancel := context.WithTimeout(ctx, time.Second)
-		defer cancel()
-		_, err = n.SetRetention(short, "moved", hour)
-		require.ErrorAs(t, err, new(*stele.ClusterVersionError))
-		require.ErrorIs(t, err, context.DeadlineExceeded)
-		require.Equal(t, stele.OutcomeRetry, stele.OutcomeOf(err))
-
-		errOf := func(_ any, err error) error { return err }
-		calls := []func() error{
-			func() error { return errOf(n.CreateTopic(ctx, "new", stele.TopicConfig{Retention: hour})) },
-			func() error { return errOf(n.SetRetention(ctx, "moved", hour)) },
-			func() error { return n.DeleteTopic(ctx, "deleted", stele.WithGrace(time.Hour)) },
-			func() error {
-				return errOf(n.Decommission(ctx, "node-3", stele.DecommissionOptions{WhenPossible: true}))
-			},
-			func() error {
-				return n.MoveReplica(ctx, stele.TopicPartition{Topic: "moved"}, c.Member(from).Name, c.Member((from+1)%2).Name)
-			},
-		}
-		results := make(chan error, len(calls))
-		for _, call := range calls {
-			go func() { results <- call() }()
-		}
-		c.Sleep(time.Second)
-		c.Close(3)
-		c.Start(3)
-		for range calls {
-			require.NoError(t, <-results)
-		}
-	})
-}
-
 func TestCallsWaitForStartup(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{}, func(c *testcluster.Cluster) {
 		t := c.T

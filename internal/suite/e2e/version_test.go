@@ -5,7 +5,6 @@ package e2e
 import (
 	"context"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -17,9 +16,8 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
-	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
-	"github.com/stelelog/stele/transport"
+	"github.com/stelelog/stele/topic/mirror"
 )
 
 // versionLimits sets each member's MaxVersion by name, and records their logs at WARN and above.
@@ -53,103 +51,45 @@ func notReady(c *testcluster.Cluster, i int) error {
 	return err
 }
 
-// firstRelease imitates the transport of a version 1 release, which refuses newer methods and
-// formats.
-type firstRelease struct {
-	transport.Transport
-	refused atomic.Int64
-}
-
-func (r *firstRelease) Start(id transport.Identity, h transport.Handler) error {
-	return r.Transport.Start(id, firstReleaseHandler{h, r})
-}
-
-func (r *firstRelease) Call(ctx context.Context, to, method string, req []byte) ([]byte, error) {
-	if strings.HasPrefix(method, "member.") {
-		return nil, transport.ErrUnreachable
-	}
-	if method == membership.Method {
-		req[0] = 1
-	}
-	return r.Transport.Call(ctx, to, method, req)
-}
-
-type firstReleaseHandler struct {
-	transport.Handler
-	r *firstRelease
-}
-
-func (h firstReleaseHandler) HandleCall(ctx context.Context, from transport.Peer, method string, req []byte) ([]byte, error) {
-	if strings.HasPrefix(method, "member.") || method == membership.Method && req[0] != 1 {
-		h.r.refused.Add(1)
-		return nil, refusedCall{}
-	}
-	return h.Handler.HandleCall(ctx, from, method, req)
-}
-
-func (firstReleaseHandler) HandleStream(context.Context, transport.Peer, string, transport.Stream) error {
-	return refusedCall{}
-}
-
-type refusedCall struct{}
-
-func (refusedCall) Error() string     { return "no call" }
-func (refusedCall) ErrorCode() string { return "refused" }
-
-// A member limited to version 1 holds the cluster there, even if it announces nothing and cannot
-// parse newer requests. The cluster serves, and newer features fail with that member's name. The
-// version rises automatically when it restarts without the limit.
+// A member limited to the oldest version holds the cluster there. The cluster serves, and a call that needs a
+// newer version waits, or fails with that member's name. The version rises when it restarts without the limit.
 //
 // Property: C9, J15
 func TestAMemberHoldsTheVersionBack(t *testing.T) {
-	longtest.Skip(t)
-	t.Run("which announces that", func(t *testing.T) { holdsBack(t, nil) })
-	t.Run("of the first release", func(t *testing.T) { holdsBack(t, new(firstRelease)) })
-}
-
-func holdsBack(t *testing.T, older *firstRelease) {
-	k := &versionLimits{versions: map[string]uint64{"node-2": 1}}
-	config := func(cfg *stele.Config) {
-		k.config(cfg)
-		if cfg.MaxVersion == 1 && older != nil {
-			older.Transport, cfg.Transport = cfg.Transport, older
-		}
-	}
-	testcluster.Run(t, testcluster.Options{Seed: 51, Config: config}, func(c *testcluster.Cluster) {
+	k := &versionLimits{versions: map[string]uint64{"node-2": metastore.OldestVersion}}
+	testcluster.Run(t, testcluster.Options{Seed: 51, Config: k.config}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()
-		if older != nil {
-			require.Positive(t, older.refused.Load(), "it was asked in forms that it does not know")
-		}
 		mustCreate(c, 0, "orders", 2)
 		l := c.NewLedger("orders")
-		load := l.StartLoad(1, 2, 50*time.Millisecond)
+		load := l.StartLoad(1, 2, 500*time.Millisecond)
 		c.Close(1)
 		c.Start(1) // now another one leads, which could raise the version
 		c.WaitReady()
 		c.Sleep(20 * time.Second)
-		for i := range 3 {
-			require.Equal(t, uint64(1), version(c, i))
-			if i == 1 && older != nil {
-				continue // it does not know what a decommission is
-			}
+
+		for _, i := range []int{0, 2} {
+			require.EqualValues(t, metastore.OldestVersion, version(c, i))
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-			_, err := c.Node(i).Decommission(ctx, "node-3", stele.DecommissionOptions{})
+			_, err := mirror.Sources(ctx, c.Node(i), "orders")
 			cancel()
+
 			var behind *stele.ClusterVersionError
 			require.ErrorAs(t, err, &behind)
-			require.Equal(t, &stele.ClusterVersionError{Needs: 2, Has: 1, Behind: []string{"node-2"}}, behind)
+			require.Equal(t, &stele.ClusterVersionError{Needs: 10, Has: 9, Behind: []string{"node-2"}}, behind)
+			require.ErrorIs(t, err, context.DeadlineExceeded)
 			require.Equal(t, stele.OutcomeRetry, stele.OutcomeOf(err))
 		}
-		joiner := c.Add()
-		c.Start(joiner)
-		require.ErrorContains(t, notReady(c, joiner), "node-2 has not announced support for it")
 
+		waiting := make(chan error, 1)
+		go func() { waiting <- errOf(mirror.Sources(t.Context(), c.Node(0), "orders")) }()
 		load.Stop()
 		c.Close(1)
-		k.versions["node-2"] = 0
+		k.versions = nil
 		c.Start(1)
-		c.WaitReady() // the joiner, too
+		require.NoError(t, <-waiting)
+
+		c.WaitReady()
 		for i := range c.Size() {
 			require.EqualValues(t, metastore.NewestVersion, version(c, i))
 			l.Verify(i)
@@ -157,13 +97,13 @@ func holdsBack(t *testing.T, older *firstRelease) {
 	})
 }
 
-// Once version 2 commands are applied, a version 1 node can neither join nor reopen its
+// Once the version has risen, a node that lacks it can neither join nor reopen its
 // directory, which stays unchanged.
 //
 // Property: C9, J13
 func TestAnOlderNodeStaysOut(t *testing.T) {
 	longtest.SkipSlow(t)
-	k := &versionLimits{versions: map[string]uint64{"node-4": 1}}
+	k := &versionLimits{versions: map[string]uint64{"node-4": metastore.OldestVersion}}
 	testcluster.Run(t, testcluster.Options{Seed: 52, Config: k.config}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()
@@ -187,7 +127,7 @@ func TestAnOlderNodeStaysOut(t *testing.T) {
 		require.Len(t, c.Node(0).Members(), 3)
 		c.Close(joiner)
 
-		k.versions["node-3"] = 1
+		k.versions["node-3"] = metastore.NewestVersion - 1
 		c.Close(2)
 		err := c.Open(2)
 		var newer *stele.NewerStateError

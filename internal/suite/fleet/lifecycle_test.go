@@ -14,7 +14,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/virtual"
@@ -268,16 +267,6 @@ func TestADeadNodeWithTheLastCopyStays(t *testing.T) {
 
 		f.start(m)
 		require.Len(f, feature.On(f, f.first()).Read("single"), 4)
-	})
-}
-
-func TestAStopHandsOverDuringAnUpgrade(t *testing.T) {
-	longtest.SkipSlow(t)
-	old := func(cfg *stele.Config) { cfg.MaxVersion = since.Disposal - 1 }
-	run(t, options{size: 4, disposable: true, configure: old}, func(f *fleet) {
-		f.create("orders")
-		f.retire(f.all()[0])
-		require.NoError(f, f.checkCopies())
 	})
 }
 

@@ -22,6 +22,30 @@ import (
 
 // resumeFeatures checks the unfinished work in a fixture, and finishes it.
 func resumeFeatures(ctx context.Context, t *testing.T, node *stele.Node, dir string) {
+	resumeReplicated(ctx, t, node, dir)
+
+	// The last record supersedes one that the release's own pass had kept.
+	require.NoError(t, node.CompactTopic(ctx, CompactedTopic))
+
+	p, err := node.NewProducer(stele.ProducerConfig{})
+	require.NoError(t, err)
+	_, err = p.Produce(ctx, ParentTopic, Record(ParentTopic, 0, Few))
+	require.NoError(t, err)
+
+	transactor, err := node.NewTransactor(ctx, stele.TransactorConfig{Name: "ledger"})
+	require.NoError(t, err)
+	tx := transactor.Begin()
+	for part := range uint32(Spread) {
+		require.NoError(t, tx.ProduceTo(ctx, LedgerTopic, part, Record(LedgerTopic, part, Few)))
+	}
+	require.NoError(t, tx.Commit(ctx))
+	require.NoError(t, tx.Wait(ctx))
+	require.NoError(t, transactor.Close(ctx))
+	virtual.Sleep(5 * time.Second)
+}
+
+// resumeReplicated is the part of resumeFeatures that needs no partition with a single replica.
+func resumeReplicated(ctx context.Context, t *testing.T, node *stele.Node, dir string) {
 	q, err := node.CreateQueue(ctx, TasksTopic, Queue, QueueConfig)
 	require.NoError(t, err)
 	status, err := q.Status(ctx)
@@ -51,25 +75,7 @@ func resumeFeatures(ctx context.Context, t *testing.T, node *stele.Node, dir str
 
 	resumeGroup(ctx, t, node, Records+1)
 
-	// The last record supersedes one that the release's own pass had kept.
 	checkCompacted(ctx, t, node, 4, 5, 6, 7)
-	require.NoError(t, node.CompactTopic(ctx, CompactedTopic))
-
-	p, err := node.NewProducer(stele.ProducerConfig{})
-	require.NoError(t, err)
-	_, err = p.Produce(ctx, ParentTopic, Record(ParentTopic, 0, Few))
-	require.NoError(t, err)
-
-	transactor, err := node.NewTransactor(ctx, stele.TransactorConfig{Name: "ledger"})
-	require.NoError(t, err)
-	tx := transactor.Begin()
-	for part := range uint32(Spread) {
-		require.NoError(t, tx.ProduceTo(ctx, LedgerTopic, part, Record(LedgerTopic, part, Few)))
-	}
-	require.NoError(t, tx.Commit(ctx))
-	require.NoError(t, tx.Wait(ctx))
-	require.NoError(t, transactor.Close(ctx))
-	virtual.Sleep(5 * time.Second)
 }
 
 // resumeGroup consumes LiveTopic from the group's stored offsets up to end.

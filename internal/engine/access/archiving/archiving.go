@@ -1,5 +1,5 @@
 // Package archiving is what every member does for a continuous archive, whether or not it runs
-// package topic/archive. It needs cluster version 6.
+// package topic/archive.
 //
 //	State   the archive's position and its writer, in one cluster-wide setting
 //	hold    keeps the records that the archive lacks
@@ -34,7 +34,6 @@ import (
 	"github.com/stelelog/stele/internal/engine/local"
 	"github.com/stelelog/stele/internal/engine/wire"
 	"github.com/stelelog/stele/internal/reserved"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -79,9 +78,6 @@ func (m *Member) State() (State, error) {
 }
 
 func (m *Member) read() (s State, value string, err error) {
-	if m.Env.Meta.Require(since.Archive) != nil {
-		return s, "", nil
-	}
 	if value, _, err = m.Env.Meta.Setting(stateKey); err == nil && value != "" {
 		s, err = decodeState([]byte(value))
 	}

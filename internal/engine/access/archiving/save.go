@@ -9,7 +9,7 @@ import (
 )
 
 // A Save is a client's request for a point, before it removes records of a topic in a way that no hold
-// delays. It needs cluster version 7.
+// delays.
 type Save struct {
 	Topic   storage.Incarnation
 	Deletes bool // the topic; otherwise the client changes its retention

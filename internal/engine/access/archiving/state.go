@@ -6,7 +6,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
@@ -63,9 +62,6 @@ func Text(message string) string {
 
 // NoteBackup records the time at which a successful backup began.
 func (m *Member) NoteBackup(ctx context.Context, began time.Time) error {
-	if m.Env.Meta.Require(since.Archive) != nil {
-		return nil
-	}
 	return m.Env.Meta.SetSetting(ctx, backupKey, strconv.FormatInt(began.UnixMilli(), 10))
 }
 

@@ -1,6 +1,5 @@
 // Package cut is the protocol by which a backup holds a partition's records, pauses the
-// deliveries to it, and reads its end together with the state of its features. It needs
-// cluster version 5.
+// deliveries to it, and reads its end together with the state of its features.
 package cut
 
 import (

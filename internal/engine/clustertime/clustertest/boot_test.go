@@ -293,24 +293,4 @@ func TestRecurringItemsResumeAfterAFastClock(t *testing.T) {
 	}
 }
 
-func TestARecurringItemThatWaitsForTheClocksIsListed(t *testing.T) {
-	run(t, 1, func(s site) {
-		s.Create("t", stele.TopicConfig{})
-		job := schedule.Item{ID: "job", Topic: "t", Repeat: "@hourly"}
-		require.NoError(s, s.scheduler().Add(s.Ctx, job))
-		listed := func(offset time.Duration) string {
-			s.setClocks(offset)
-			virtual.Sleep(30 * time.Second)
-			all, err := s.Current().Problems(s.Ctx)
-			require.NoError(s, err)
-			return fmt.Sprint(all)
-		}
-		require.Equal(s, "[]", listed(30*day))
-		require.Contains(s, listed(0), "it waits until 2028-01-31T01:00:00Z")
-		s.OK(s.scheduler().Cancel(s.Ctx, "job"))
-		require.NoError(s, s.scheduler().Add(s.Ctx, job))
-		require.Equal(s, "[]", listed(0))
-	}, func(cfg *stele.Config) { cfg.MaxVersion = 6 })
-}
-
 func trust(cfg *stele.Config) { cfg.TrustClock = true }

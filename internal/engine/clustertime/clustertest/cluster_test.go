@@ -332,13 +332,6 @@ func TestDeadlinesSurviveARestore(t *testing.T) {
 	})
 }
 
-func TestOlderClustersKeepTime(t *testing.T) {
-	run(t, 3, func(s site) {
-		s.SetClock(s.Via, year)
-		s.all("a", 10*time.Second).endsOnTime(sweep)
-	}, func(cfg *stele.Config) { cfg.MaxVersion = 5 })
-}
-
 func TestRestartsDoNotKeepALeaseAlive(t *testing.T) {
 	for _, nodes := range []int{1, 3} {
 		t.Run(fmt.Sprint(nodes, " nodes"), func(t *testing.T) {

@@ -186,25 +186,20 @@ func TestAKeyHasExpiredForWhicheverCallComesFirst(t *testing.T) {
 			require.Len(s, page.Entries, 1)
 		},
 	} {
-		for _, version := range []uint64{7, 8} {
-			if version == 7 && name == "DeletePrefix" {
-				continue // it counts expired keys there
+		t.Run(name, func(t *testing.T) {
+			if name != "Update" {
+				longtest.SkipSlow(t)
 			}
-			t.Run(fmt.Sprint(name, " in version ", version), func(t *testing.T) {
-				if name != "Update" {
-					longtest.SkipSlow(t)
+			run(t, 3, func(s site) {
+				ops := []kv.Op{kv.Put("k", nil).WithTTL(time.Minute), kv.Put("kept", nil)}
+				for i := range 1000 { // these take several commands to expire, and go first
+					ops = append(ops, kv.Put(fmt.Sprint(i), nil).WithTTL(time.Minute))
 				}
-				run(t, 3, func(s site) {
-					ops := []kv.Op{kv.Put("k", nil).WithTTL(time.Minute), kv.Put("kept", nil)}
-					for i := range 1000 { // these take several commands to expire, and go first
-						ops = append(ops, kv.Put(fmt.Sprint(i), nil).WithTTL(time.Minute))
-					}
-					revision, err := s.keys().Commit(s.Ctx, ops...)
-					require.NoError(s, err)
-					s.outage(day, 0)
-					first(s, s.keys(), revision)
-				}, func(cfg *stele.Config) { cfg.MaxVersion = version })
+				revision, err := s.keys().Commit(s.Ctx, ops...)
+				require.NoError(s, err)
+				s.outage(day, 0)
+				first(s, s.keys(), revision)
 			})
-		}
+		})
 	}
 }

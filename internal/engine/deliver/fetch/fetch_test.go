@@ -42,7 +42,7 @@ type source struct {
 // newSource writes one batch of n records with values of size bytes to each partition.
 func newSource(t *testing.T, partitions uint32, n, size int) *source {
 	c := rig.Start(t, 1, 1)
-	c.UpgradeTo(4)
+	c.WaitCaughtUp()
 	s := &source{Source: c.Node(1).Topics.Internals(), t: t, topic: c.Create("orders", partitions), share: 64 << 20}
 	s.producer = rig.NewProducer(t, c.Node(1), topic.ProducerConfig{Codec: topic.CodecNone})
 	for i := range partitions {

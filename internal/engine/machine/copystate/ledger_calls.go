@@ -8,12 +8,10 @@ import (
 
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/engine/ext"
-	"github.com/stelelog/stele/internal/since"
-	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 )
 
-// The requests and commands about ledgers need since.DeadLetterLedgers. In the notation of the package comment:
+// The requests and commands about ledgers, in the notation of the package comment:
 //
 //	request  version (1 byte: 3), op (1 byte), stream, epoch, and by op:
 //
@@ -113,7 +111,7 @@ func (s *State) applyToLedger(command []byte) error {
 	return errMalformed
 }
 
-// A Remote reaches the ledger that a partition has of a stream. It needs since.DeadLetterLedgers.
+// A Remote reaches the ledger that a partition has of a stream.
 type Remote struct {
 	Host   ext.Host
 	To     ext.Partition
@@ -179,10 +177,6 @@ func (s *server) handleLedger(ctx context.Context, request []byte) ([]byte, erro
 	r, err := decodeLedgerRequest(request)
 	if err != nil {
 		return nil, err
-	}
-
-	if err := s.env.Meta.Require(since.DeadLetterLedgers); err != nil {
-		return nil, raftlog.Retry(err) // the caller's metadata is ahead
 	}
 
 	// Run drops the ledgers of a deleted topic, after which a duplicate would not be recognized.

@@ -32,7 +32,7 @@ func Send(ctx context.Context, h ext.Host, to ext.Partition, span Span, batch []
 }
 
 // Offer is like Send, for a stream that has several senders. It also reports whether this call
-// appended the batch. It requires since.SharedStreams.
+// appended the batch.
 //
 // The request has the version offerVersion, and the response ends with a byte: 1 if
 // the batch was appended, otherwise 0.

@@ -22,7 +22,7 @@ const (
 	MaxMembers = 1000 // per group
 	MaxTopics  = 256  // per group; see also MaxHeldTopics
 	MaxName    = 179  // bytes
-	// MaxGroupName is in bytes. Before cluster version 5, the rules for topic names apply.
+	// MaxGroupName is in bytes.
 	MaxGroupName = 255
 
 	// maxSize bounds the sum of Group.size in one State. Members and added
@@ -33,7 +33,7 @@ const (
 // GroupNameRule describes the names that ValidGroupName accepts.
 const GroupNameRule = "1 to 255 bytes of UTF-8 without control characters, and neither . nor .."
 
-// ValidGroupName reports whether a group may have a name, from cluster version 5 on.
+// ValidGroupName reports whether a group may have a name.
 func ValidGroupName(name string) bool {
 	return name != "" && name != "." && name != ".." && len(name) <= MaxGroupName &&
 		utf8.ValidString(name) && !strings.ContainsFunc(name, unicode.IsControl)

@@ -9,7 +9,6 @@ import (
 
 	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/internal/once"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/storage"
 )
 
@@ -54,19 +53,6 @@ const (
 	// This needs cluster version 6.
 	OpSeek Op = 19 // OpReset that keeps native members, and renews their grants
 )
-
-// Needs returns the cluster version from which all members accept r, or 0 if all with groups do.
-func (r Request) Needs() uint64 {
-	switch {
-	case r.Ticket != once.Ticket{}:
-		return since.RequestIDs
-	case r.Op >= OpSeek:
-		return since.GroupSeek
-	case r.Op >= OpForget || (r.Op != OpList && storage.ValidateName(r.Group) != nil):
-		return since.GroupMetadata
-	}
-	return 0
-}
 
 // MaxTopics returns the number of topics that op may carry, and let a group grow to.
 func (op Op) MaxTopics() int {

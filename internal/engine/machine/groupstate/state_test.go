@@ -312,7 +312,6 @@ func TestFormatOfVersion5(t *testing.T) {
 func TestFormatOfVersion6(t *testing.T) {
 	r := seek(5, ext.Partition{Incarnation: storage.Incarnation{9}, Index: 2}, 7)
 	require.Equal(t, "011301670501090000000000000000000000000000000102000000080000", fmt.Sprintf("%x", r.Encode()))
-	require.EqualValues(t, 6, r.Needs())
 }
 
 func TestSeekRefusesKafkaMembers(t *testing.T) {

@@ -7,7 +7,7 @@
 // A boundary records where a forced recovery began to reuse offsets. The log shows this
 // only until it is trimmed or compacted, so the leader stores it before that.
 //
-// A partition drops the state whenever it is empty. All commands need cluster version 5.
+// A partition drops the state whenever it is empty.
 package hold
 
 import (

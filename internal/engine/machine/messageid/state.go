@@ -1,5 +1,5 @@
 // Package messageid is the state machine of feature ext.MessageIDs: the message IDs that a
-// partition has appended within its topic's window. It needs cluster version 5.
+// partition has appended within its topic's window.
 //
 // A record carries its ID in its last header, and its batch carries [Terms] in an optional header
 // field. A batch is appended whole or not at all. If any of its IDs cannot be appended, it is

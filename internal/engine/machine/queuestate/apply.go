@@ -47,7 +47,7 @@ const (
 	Unpark Kind = 16 // Items, without leases; cancels Park
 	Resume Kind = 17 // Shelf, Tasks to bring back from disk; Wait: when the next one is due, or 0
 
-	// Operations that require since.QueueFormat3:
+	// Operations added after format V2, for that and later formats:
 	Recount Kind = 18 // no Queue; corrects each Shelf that counts no record although one waits
 
 	// Operations added in format V3:
@@ -76,7 +76,7 @@ type Op struct {
 	Cause       string // from V2; recorded in the dead letters that the op causes
 	Shelf       uint64
 	Tasks       []Task
-	Ticket      once.Ticket // optional; requires since.RequestIDs
+	Ticket      once.Ticket // optional
 }
 
 // Skip, as Item.Lease in a Lease operation, marks a record that is meant for another queue.

@@ -8,7 +8,6 @@ import (
 	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/internal/engine/machine/copystate"
 	"github.com/stelelog/stele/internal/once"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/storage"
 )
 
@@ -47,17 +46,9 @@ type Format byte
 // The formats. The encoded byte is one higher.
 const (
 	V1 Format = iota
-	V2        // requires since.QueueFormat2
-	V3        // requires since.QueueFormat3
+	V2        // from cluster version 5
+	V3        // from cluster version 6
 )
-
-// Version returns the cluster version that a state in format f needs to be restored.
-func (f Format) Version() uint64 {
-	if f >= V3 {
-		return since.QueueFormat3
-	}
-	return since.QueueFormat2
-}
 
 // Append encodes f.
 func (f Format) Append(b []byte) []byte { return append(b, byte(f)+1) }

@@ -7,7 +7,6 @@ import (
 
 	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/internal/permit"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/auth"
 )
@@ -18,16 +17,13 @@ var errNoNonce = raftlog.Refused(errors.New("a client of release 0.3.0 needs a m
 //
 // Session IDs can be guessed, and a commit in another user's session would make that user's next
 // one pass for a duplicate. A client must therefore repeat the session's nonce, which coordinators
-// check from cluster version 6.
+// check.
 func Classify(n *permit.Needs, p ext.Partition, request []byte) {
 	r, err := DecodeRequest(request)
 	if n.Fail(err) {
 		return
 	}
 
-	if err := n.Meta.Require(since.TransactionRights); err != nil {
-		n.Fail(raftlog.Retry(errors.New(err.Error())))
-	}
 	if r.Nonce == 0 && r.Op != OpWait {
 		n.Fail(errNoNonce)
 	}

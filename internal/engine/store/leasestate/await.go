@@ -10,8 +10,8 @@ import (
 	"github.com/stelelog/stele/internal/codec"
 )
 
-// From cluster version 6, a request can also wait, for up to MaxWait, for a waiter's turn or, if its
-// ticket is 0, for a name to have another token:
+// A request can also wait, for up to MaxWait, for a waiter's turn or, if its ticket is 0, for a name
+// to have another token:
 //
 //	request  3(1) | name | ticket | token
 const awaitRequest = 3

@@ -9,7 +9,7 @@ import (
 	"github.com/stelelog/stele/internal/codec"
 )
 
-// From cluster version 6, a request can also list leases:
+// A request can also list leases:
 //
 //	request   2(1) | prefix | after
 //	response  2(1) | count | { name | lease | broken(1) | waiters }...

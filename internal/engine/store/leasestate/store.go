@@ -11,7 +11,6 @@ import (
 	"github.com/stelelog/stele/internal/engine/store/rsm"
 	"github.com/stelelog/stele/internal/engine/store/stores"
 	"github.com/stelelog/stele/internal/notify"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/internal/status"
 )
 
@@ -190,11 +189,9 @@ func (s *store) Run(ctx context.Context) {
 	for ctx.Err() == nil { // this also handles the ignored errors of Sleep
 		standby := s.env.Standby()
 		expiries, wait := s.overdue(standby)
-		if s.env.Meta.ClusterVersion() >= since.ClusterTime {
-			tick, next := s.tickDue(standby)
-			expiries = append(expiries, tick...)
-			wait = min(wait, next)
-		}
+		tick, next := s.tickDue(standby)
+		expiries = append(expiries, tick...)
+		wait = min(wait, next)
 
 		var proposals sync.WaitGroup
 		for _, c := range expiries {

@@ -9,7 +9,7 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// From cluster version 6, in the notation of format.go:
+// In the notation of format.go:
 //
 //	search    2(1) | partition | shelf | cursor | [offset]
 //	response  found(1) | slot

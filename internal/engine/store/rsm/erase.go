@@ -8,16 +8,13 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/engine/ext"
-	"github.com/stelelog/stele/internal/since"
 )
 
-// ErasurePolls calls check soon after a start and then several times per step of erasure, while the cluster's
-// version allows it, until ctx ends. It returns at once if erasure is off.
+// ErasurePolls calls check soon after a start and then several times per step of erasure, until ctx ends.
+// It returns at once if erasure is off.
 func ErasurePolls(ctx context.Context, env *ext.Env, check func()) {
 	for pause := 30 * time.Second; env.ErasureStep > 0 && clock.Sleep(ctx, pause, nil) == nil; {
-		if env.Meta.ClusterVersion() >= since.Erasure {
-			check()
-		}
+		check()
 		pause = min(env.ErasureStep/8, 10*time.Minute)
 	}
 }

@@ -37,7 +37,7 @@ func (p *progress) checkTerm(t Term) error {
 }
 
 // Lead begins a term, unless the current one has a higher token. It returns once the replica has applied
-// all earlier entries. The cluster must have version since.FencedCommands.
+// all earlier entries.
 func (r *Replica[R]) Lead(ctx context.Context, token uint64) (Term, error) {
 	t := Term{token, r.log.env.Rand()}
 	p, err := r.appendControl(ctx, envelope{kind: kindLead, term: t}, nil)

@@ -51,7 +51,6 @@ func (p *progress) checkEmpty() error {
 }
 
 // Load makes every replica of an empty machine restore a snapshot, and returns once this one has.
-// The cluster must have version since.StateLoads.
 func (r *Replica[R]) Load(ctx context.Context, snapshot func() (io.WriterTo, error)) error {
 	return r.untilStop(ctx, func(ctx context.Context) error { return r.load(ctx, snapshot) })
 }

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 )
@@ -61,14 +60,8 @@ func (l *Log) readTail(ctx context.Context) (t tail, err error) {
 	return t, err
 }
 
-// appendNotice appends a claim or a notice of failure, and returns its offset. While older releases may
-// read the topic, it only returns the offset that the notice would have got.
+// appendNotice appends a claim or a notice of failure, and returns its offset.
 func (l *Log) appendNotice(ctx context.Context, notice uint64, next storage.Offset) (storage.Offset, error) {
-	if l.env.Meta.ClusterVersion() < since.SnapshotNotices {
-		t, err := l.readTail(ctx)
-		return t.end, err
-	}
-
 	offset, hold, err := l.produce(ctx, l.producer, snapshots, topic.Record{Key: chunkKey{noticeID, next, notice}.encode()})
 	hold.Release()
 	return offset, err

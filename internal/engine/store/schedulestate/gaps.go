@@ -8,9 +8,9 @@ import (
 	"github.com/stelelog/stele/internal/codec"
 )
 
-// From cluster version 7, a recurring item remembers the gaps before its Last: the periods whose occurrences it has
-// left out. If clocks were ahead and are set back, it goes back to the gap that holds the present. It delivers
-// only in gaps and after Last, so no occurrence repeats, and nothing has to know which time was right.
+// A recurring item remembers the gaps before its Last: the periods whose occurrences it has left out. If clocks
+// were ahead and are set back, it goes back to the gap that holds the present. It delivers only in gaps and after
+// Last, so no occurrence repeats, and nothing has to know which time was right.
 
 // maxGaps bounds an item's gaps. The earliest are forgotten. It is part of the format.
 const maxGaps = 8

@@ -8,8 +8,8 @@ import (
 	"github.com/stelelog/stele/internal/engine/store/pebblestore"
 )
 
-// From cluster version 6, a query that is longer than an ID lists the waiting records in the order of
-// their timers, the recurring ones first:
+// A query that is longer than an ID lists the waiting records in the order of their timers, the
+// recurring ones first:
 //
 //	query     zeros(MaxID+1) | cursor
 //	response  next cursor | [id | incarnation(16) | due | length | body]

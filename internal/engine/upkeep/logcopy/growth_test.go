@@ -11,7 +11,6 @@ import (
 	"github.com/stelelog/stele/internal/engine/rig"
 	"github.com/stelelog/stele/internal/engine/upkeep/retention"
 	"github.com/stelelog/stele/internal/engine/wire"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
@@ -48,7 +47,7 @@ func startRace(t *testing.T, limited ...raftlog.NodeID) *race {
 			cfg.FillBytesPerSecond = copyRate
 		}
 	})}
-	r.UpgradeTo(since.StuckMoves)
+	r.WaitCaughtUp()
 
 	_, err := r.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Replicas: 1, Retention: metastore.Retention{Bytes: keptBytes}})
 	require.NoError(t, err)

@@ -30,7 +30,7 @@ type laggingPartition struct {
 // newLaggingPartition returns a partition whose node 3 is down. Log copies run at 1 MiB/s.
 func newLaggingPartition(t *testing.T) *laggingPartition {
 	c := rig.StartForMoves(t, 3, 1, func(cfg *topic.Config) { cfg.FillBytesPerSecond = 1 << 20 })
-	c.UpgradeTo(3)
+	c.WaitCaughtUp()
 	top, err := c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{
 		Retention: metastore.Retention{Bytes: retainedBytes},
 	})

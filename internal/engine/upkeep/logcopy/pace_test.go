@@ -8,7 +8,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/engine/rig"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
@@ -99,7 +98,7 @@ func TestASlowCopyIsNeitherAbandonedNorStuck(t *testing.T) {
 						cfg.FillBytesPerSecond = rate
 					}
 				})
-				c.UpgradeTo(since.StuckMoves)
+				c.WaitCaughtUp()
 				top, err := c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Replicas: 1})
 				require.NoError(t, err)
 				from := c.On("orders", 0)[0]

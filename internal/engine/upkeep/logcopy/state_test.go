@@ -39,7 +39,7 @@ func sendAs(n *rig.Node, top metastore.Topic, p topic.ProducerBatch, value strin
 func TestLogCopyIncludesProducerState(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		c := rig.StartForMoves(t, 4, 1, nil)
-		c.UpgradeTo(3)
+		c.WaitCaughtUp()
 		top, err := c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Retention: metastore.Retention{Bytes: 2 << 20}})
 		require.NoError(t, err)
 		to := c.Off("orders", 0)

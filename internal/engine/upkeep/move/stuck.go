@@ -13,7 +13,6 @@ import (
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/engine/local"
 	"github.com/stelelog/stele/internal/engine/wire"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 )
@@ -178,9 +177,7 @@ func (mv *Mover) Watch() {
 			known = nil
 			return clock.Wake{On: elected}
 		}
-		if env.Meta.ClusterVersion() >= since.StuckMoves {
-			known = mv.judge(env.Meta.Moves(), known)
-		}
+		known = mv.judge(env.Meta.Moves(), known)
 		return clock.Wake{After: max(pollEvery, 4*election)}
 	})
 }

@@ -82,7 +82,7 @@ func TestPlansKeepTheCopiesOfMembersThatMayStay(t *testing.T) {
 		topic := scattered(r, 8, 3, len(states))
 		topic.MinReplicas = 1
 		topic.Config.Replicas = uint32(max(1, min(3, staying))) // as the metadata sets it
-		settle(t, membersWith(states...), topic, planPolicy{shrink: true, balance: true})
+		settle(t, membersWith(states...), topic, planPolicy{balance: true})
 	}
 }
 

@@ -10,7 +10,6 @@ import (
 
 // planPolicy selects the optional parts of a plan.
 type planPolicy struct {
-	shrink  bool                          // remove surplus replicas
 	balance bool                          // spread replicas over zones and nodes
 	lost    []raftlog.NodeID              // dead nodes whose replicas are rebuilt
 	stuck   map[raftlog.NodeID]int        // recent moves that got stuck, by destination
@@ -39,16 +38,12 @@ func (p *planner) run(limit int, policy planPolicy) Plan {
 
 	for _, pp := range p.urgent() {
 		p.repair(pp, limit)
-		if policy.shrink {
-			p.shrink(pp, limit)
-		}
+		p.shrink(pp, limit)
 		p.evacuate(pp, limit)
 	}
 
 	p.each(p.repair, limit)
-	if policy.shrink {
-		p.each(p.shrink, limit)
-	}
+	p.each(p.shrink, limit)
 	p.each(p.drain, limit)
 	if p.anyDisposable && !p.evacuating { // moves onto nodes that stay need the slots more
 		p.each(p.consolidate, limit)

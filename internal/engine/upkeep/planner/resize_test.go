@@ -39,7 +39,7 @@ func TestResizingPlansConverge(t *testing.T) {
 			topic.Partitions = append(topic.Partitions, placedOn(i, nodes[:3+r.IntN(3)]...))
 		}
 		for round := 0; ; round++ {
-			moves := newPlanner(members, []metastore.Topic{topic}).run(8, planPolicy{shrink: true, balance: true, lost: []raftlog.NodeID{1}}).Moves
+			moves := newPlanner(members, []metastore.Topic{topic}).run(8, planPolicy{balance: true, lost: []raftlog.NodeID{1}}).Moves
 			if len(moves) == 0 {
 				break
 			}

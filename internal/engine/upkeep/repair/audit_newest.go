@@ -8,7 +8,6 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/engine/local"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 )
@@ -35,7 +34,7 @@ type newestAudit struct {
 // beginNewest returns the comparison that follows v, which has reached the end of r's log.
 func (s *scrubber) beginNewest(r *local.Replica, v *storage.Verifier) *newestAudit {
 	a := &newestAudit{next: v.Segment(), last: v.Next() - 1}
-	if !canOutvote(r) || s.Env.Meta.ClusterVersion() < since.RangeDigests {
+	if !canOutvote(r) {
 		a.finish()
 	}
 	return a

@@ -12,7 +12,6 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/engine/local"
-	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/storage"
 )
 
@@ -96,7 +95,7 @@ func (s *scrubber) saveIfDue() {
 
 	// A node that is closing no longer lists its replicas.
 	round := s.progress()
-	if s.Env.Life.Err() != nil || s.Env.Meta.ClusterVersion() < since.ScrubProgress {
+	if s.Env.Life.Err() != nil {
 		return
 	}
 

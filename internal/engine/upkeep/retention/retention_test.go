@@ -64,33 +64,3 @@ func TestKeptBytes(t *testing.T) {
 		require.Equal(t, c.want, keptBytes(segmentsOf(c.sizes...), c.keep), "%+v", c)
 	}
 }
-
-// Property: S9
-func TestPassed(t *testing.T) {
-	const unknown = -1
-	for _, c := range []struct {
-		stamps []int64 // of each segment's last record; 0: it has none
-		want   int     // of those before 100
-	}{
-		{nil, 0},
-		{[]int64{10}, 0}, // the active segment
-		{[]int64{10, 20}, 1},
-		{[]int64{99, 100, 101}, 1},
-		{[]int64{100, 101}, 0},
-		{[]int64{10, 0, 20, 30}, 3},
-		{[]int64{10, 0, 0, 200, 300}, 1}, // what follows is not due
-		{[]int64{0, 10, 200}, 2},
-		{[]int64{0, 200}, 0},
-		{[]int64{10, unknown, 20, 200}, 1},
-	} {
-		sizes := make([]int64, len(c.stamps))
-		for i, s := range c.stamps {
-			sizes[i] = 10
-			if s == 0 {
-				sizes[i] = -10
-			}
-		}
-		got := passed(segmentsOf(sizes...), 100, func(i int) (int64, bool) { return c.stamps[i], c.stamps[i] != unknown })
-		require.Equal(t, c.want, got, "%+v", c)
-	}
-}

@@ -99,30 +99,3 @@ func TestEnsureQueue(t *testing.T) {
 		require.ErrorAs(f, feature.ErrOf(f.Current().EnsureQueue(f.Ctx, "t", "other", stele.QueueConfig{Visibility: -time.Second})), new(*stele.InvalidError))
 	})
 }
-
-func TestDeclarationsDoNotStopARollout(t *testing.T) {
-	version := uint64(4)
-	feature.Run(t, 3, func(f *feature.Fixture) {
-		f.Create("t", stele.TopicConfig{})
-		f.OK(f.Current().CreateQueue(f.Ctx, "t", "q", stele.QueueConfig{}))
-		version = 0
-		upgrade := func(i int) { f.Stop(i); f.Restart(i); f.WaitReady(i) }
-		upgrade(0)
-
-		began := time.Now()
-		ensureTopic(f, stele.TopicConfig{DeduplicationWindow: time.Hour})
-		queue := ensureQueue(f, stele.QueueConfig{RetryDelay: time.Minute})
-		added, err := f.Current().EnsureQueue(f.Ctx, "t", "added", stele.QueueConfig{DeleteFinished: true})
-		require.NoError(f, err)
-		require.Less(f, time.Since(began), 3*time.Second)
-		f.OK(f.Node(1).CreateQueue(f.Ctx, "t", "q", stele.QueueConfig{})) // the old build still starts
-
-		upgrade(1)
-		upgrade(2)
-		f.Until("the settings are applied", func() bool {
-			topic, _ := f.Current().DescribeTopic(f.Ctx, "t")
-			status, _ := added.Status(f.Ctx)
-			return queue().RetryDelay == time.Minute && topic.Config.DeduplicationWindow == time.Hour && status.Config.DeleteFinished
-		})
-	}, func(cfg *stele.Config) { cfg.MaxVersion = version })
-}

@@ -3,7 +3,6 @@
 package clustertest
 
 import (
-	"context"
 	"testing"
 	"time"
 
@@ -28,25 +27,4 @@ func TestAMemberMayStopRightAfterTheFirstReadiness(t *testing.T) {
 			require.NoError(c.T, err)
 		})
 	}
-}
-
-func TestReadinessWaitsOnlyBrieflyForAVersionThatCannotRise(t *testing.T) {
-	testcluster.Run(t, testcluster.Options{}, func(c *testcluster.Cluster) {
-		c.Start(0)
-		c.Start(1)
-		c.StartWith(2, func(cfg *stele.Config) { cfg.MaxVersion = 1 })
-		c.Eventually(func() bool { return c.Node(0).Readiness().Ready() }, "the node serves")
-
-		wait := func(limit time.Duration) time.Duration {
-			ctx, cancel := context.WithTimeout(c.T.Context(), limit)
-			defer cancel()
-			began := time.Now()
-			require.NoError(c.T, c.Node(0).WaitReady(ctx))
-			return time.Since(began)
-		}
-		require.Equal(c.T, time.Second, wait(2*time.Second), "half of the caller's time")
-		require.Equal(c.T, 2*time.Second, wait(time.Minute), "the rest of three seconds")
-		require.Zero(c.T, wait(time.Minute))
-		require.EqualValues(c.T, 1, c.Node(0).Internals().Meta.ClusterVersion())
-	})
 }

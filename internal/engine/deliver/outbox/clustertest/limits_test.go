@@ -13,15 +13,6 @@ import (
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
-func TestPipelinesNeedVersion4(t *testing.T) {
-	run(t, 1, func(f *fixture) {
-		_, err := f.Current().Accept(f.Ctx, "a", feature.Words("x")...)
-		f.ErrorAs(err, new(*stele.ClusterVersionError))
-		_, err = f.Current().NewTransactor(f.Ctx, stele.TransactorConfig{})
-		f.ErrorAs(err, new(*stele.ClusterVersionError))
-	}, func(cfg *stele.Config) { cfg.MaxVersion = 3 })
-}
-
 func TestFullDiskRefusesWithRetry(t *testing.T) {
 	var disk *simfs.FS
 	run(t, 1, func(f *fixture) {

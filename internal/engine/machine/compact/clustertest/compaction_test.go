@@ -298,11 +298,3 @@ func TestInvalidCalls(t *testing.T) {
 		require.NoError(t, p.ProduceIf(f.ctx, tp, 0, one...), "nothing was appended before")
 	})
 }
-
-func TestVersionGate(t *testing.T) {
-	old := testcluster.Options{Nodes: 1, Config: func(c *stele.Config) { c.MaxVersion = 3 }}
-	run(t, old, stele.TopicConfig{}, func(t *testing.T, f *fixture) {
-		require.ErrorAs(t, f.producer(0, smallBatches).ProduceIf(f.ctx, tp, 0, stele.Record{}), new(*stele.ClusterVersionError))
-		require.ErrorAs(t, f.Node(0).DeleteRecords(f.ctx, tp, 0), new(*stele.ClusterVersionError))
-	})
-}

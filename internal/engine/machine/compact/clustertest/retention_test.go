@@ -210,18 +210,6 @@ func TestUpdateTopic(t *testing.T) {
 	})
 }
 
-func TestChangesNeedVersion5(t *testing.T) {
-	run(t, testcluster.Options{Nodes: 1, Config: func(c *stele.Config) { c.MaxVersion = 4 }}, compacted, func(t *testing.T, f *fixture) {
-		n, hour := f.Node(0), stele.Retention{Age: time.Hour}
-		_, err := n.UpdateTopic(f.ctx, tp.Topic, setCompact(false))
-		require.ErrorAs(t, err, new(*stele.ClusterVersionError))
-		_, err = n.CreateTopic(f.ctx, "both", stele.TopicConfig{Compact: true, Retention: hour})
-		require.ErrorAs(t, err, new(*stele.ClusterVersionError))
-		_, err = n.SetRetention(f.ctx, tp.Topic, hour)
-		require.ErrorAs(t, err, new(*stele.InvalidError))
-	})
-}
-
 // TestRandomPolicyChanges checks that the latest record of each key from the start on is
 // served, whatever the settings were and whichever node failed.
 func TestRandomPolicyChanges(t *testing.T) {

@@ -48,7 +48,7 @@ func TestWhatCannotBeRepairedIsCopied(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			virtual.Test(t, func(t *testing.T) {
 				d := newRepairCluster(t, 10, 1)
-				d.UpgradeTo(3)
+				d.WaitCaughtUp()
 				_, err := d.Node(1).Topics.SetRetention(t.Context(), "orders", metastore.Retention{Bytes: 1 << 20})
 				require.NoError(t, err)
 				p := rig.NewProducer(t, d.Node(1), topic.ProducerConfig{})

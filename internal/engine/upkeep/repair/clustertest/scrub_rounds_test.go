@@ -41,7 +41,7 @@ func TestTheAuditCoversTheNewestSegment(t *testing.T) {
 	longtest.SkipSlow(t)
 	virtual.Test(t, func(t *testing.T) {
 		d := newRepairCluster(t, 11, 6) // the segment is larger than one request
-		d.UpgradeTo(9)
+		d.WaitCaughtUp()
 		p := rig.NewProducer(t, d.Node(1), topic.ProducerConfig{})
 		write := func() {
 			_, err := p.Produce(t.Context(), "orders", topic.Record{Value: make([]byte, 100<<10)})
@@ -76,8 +76,9 @@ func TestARoundOutlastsRestarts(t *testing.T) {
 	longtest.SkipSlow(t)
 	virtual.Test(t, func(t *testing.T) {
 		d := newRepairCluster(t, 12, 8)
-		d.UpgradeTo(9)
-		d.restart(2, 24*time.Hour, 64<<10)
+		d.stopCleanly(2)
+		require.NoError(t, d.Disks[2].Remove("data/SCRUB")) // so that a round begins at the start
+		d.startScrubbing(2, 24*time.Hour, 64<<10)
 		d.forge(2, 0, 1) // only the digest from before the first restart shows this
 		require.NoError(t, d.Disks[2].Flip(d.Segments(2)[3], 1<<20, 1))
 		for range 3 {
@@ -95,7 +96,7 @@ func TestARestartKeepsDigestsAndDamage(t *testing.T) {
 	longtest.SkipSlow(t)
 	virtual.Test(t, func(t *testing.T) {
 		d := newRepairCluster(t, 13, 1)
-		d.UpgradeTo(9)
+		d.WaitCaughtUp()
 		rig.Pass(5 * time.Minute)
 
 		// Node 1 is down until both have new digests. With an old one, it would outvote and repair the other.

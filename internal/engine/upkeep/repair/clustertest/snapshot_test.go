@@ -61,7 +61,7 @@ func TestCorruptSnapshotIsRebuilt(t *testing.T) {
 		again("a bit of a node that runs", flip, func() { rig.Pass(6 * time.Minute) })
 		d.OnFlow(nil)
 
-		d.UpgradeTo(3)
+		d.WaitCaughtUp()
 		_, err := d.Node(1).Topics.SetRetention(t.Context(), "orders", metastore.Retention{Bytes: 2 << 20})
 		require.NoError(t, err)
 		rig.Settle(t, "the log begins later", func() bool {

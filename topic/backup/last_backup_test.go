@@ -8,19 +8,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/virtual"
-	"github.com/stelelog/stele/topic/kv"
 )
-
-func TestStoreNeedsTheVersionOfItsBackup(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
-		source, old := start(t, 1), start(t, 1, func(c *stele.Config) { c.MaxVersion = 5 })
-		source.create("t", stele.TopicConfig{})
-		source.ok(kv.Open(source.ctx, source.node(), "s", kv.Config{}))
-		archive, _ := source.backup("")
-		require.ErrorAs(t, old.restore(RestoreConfig{}, archive), new(*stele.ClusterVersionError))
-		require.NoError(t, old.restore(RestoreConfig{Topics: []string{"t"}}, archive))
-	})
-}
 
 func TestWriteRecordsItsSuccess(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
