@@ -2,8 +2,6 @@ package queue_test
 
 import (
 	"context"
-	"fmt"
-	"log"
 	"math/rand/v2"
 	"runtime"
 	"slices"
@@ -22,15 +20,6 @@ import (
 	"github.com/stelelog/stele/topic/queue"
 	"github.com/stelelog/stele/topic/topictest"
 )
-
-func ExampleQueue_RedriveIf() {
-	var q *stele.Queue // from Node.OpenQueue
-	n, err := q.RedriveIf(context.Background(), func(l stele.QueueDeadLetter) bool { return strings.Contains(l.Error, "timeout") })
-	if err != nil {
-		log.Fatal(err)
-	}
-	fmt.Println(n, "jobs are queued again")
-}
 
 var withLetters = stele.QueueConfig{DeadLetter: "dead"}
 

@@ -3,10 +3,7 @@ package queue_test
 import (
 	"bytes"
 	"context"
-	"fmt"
 	"iter"
-	"log"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -19,29 +16,6 @@ import (
 	"github.com/stelelog/stele/topic/topictest"
 	"github.com/stelelog/stele/transport"
 )
-
-func ExampleQueue_Jobs() {
-	var q *stele.Queue // from Node.OpenQueue
-	for job, err := range q.Jobs(context.Background(), stele.JobDelayed) {
-		if err != nil {
-			log.Fatal(err)
-		}
-		fmt.Printf("%s: attempt %d at %v\n", job.Value, job.Attempts+1, job.Until)
-	}
-}
-
-func ExampleQueue_DeadLetters() {
-	var q *stele.Queue // from Node.OpenQueue
-	ctx := context.Background()
-	for letter, err := range q.DeadLetters(ctx, stele.FromStart()) {
-		if err == nil && !letter.Redriven && strings.Contains(letter.Error, "timeout") {
-			_, err = q.RedriveLetter(ctx, letter.Offset)
-		}
-		if err != nil {
-			log.Fatal(err)
-		}
-	}
-}
 
 func collect[T any](f *fixture, seq iter.Seq2[T, error]) (all []T) {
 	f.Helper()

@@ -1,17 +1,50 @@
-package scan_test
+package stele_test
 
 import (
 	"context"
 	"fmt"
 	"log"
 	"os"
+	"strings"
 	"time"
 
 	"github.com/stelelog/stele"
 )
 
+func ExampleQueue_Jobs() {
+	var q *stele.Queue // from Node.OpenQueue
+	for job, err := range q.Jobs(context.Background(), stele.JobDelayed) {
+		if err != nil {
+			log.Fatal(err)
+		}
+		fmt.Printf("%s: attempt %d at %v\n", job.Value, job.Attempts+1, job.Until)
+	}
+}
+
+func ExampleQueue_DeadLetters() {
+	var q *stele.Queue // from Node.OpenQueue
+	ctx := context.Background()
+	for letter, err := range q.DeadLetters(ctx, stele.FromStart()) {
+		if err == nil && !letter.Redriven && strings.Contains(letter.Error, "timeout") {
+			_, err = q.RedriveLetter(ctx, letter.Offset)
+		}
+		if err != nil {
+			log.Fatal(err)
+		}
+	}
+}
+
+func ExampleQueue_RedriveIf() {
+	var q *stele.Queue // from Node.OpenQueue
+	n, err := q.RedriveIf(context.Background(), func(l stele.QueueDeadLetter) bool { return strings.Contains(l.Error, "timeout") })
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(n, "jobs are queued again")
+}
+
 // Each run of a report reads what is new since the cursor of the previous run.
-func Example() {
+func ExampleTopicReader_Cursor() {
 	ctx := context.Background()
 	dir, err := os.MkdirTemp("", "stele")
 	check(err)
@@ -42,10 +75,4 @@ func Example() {
 	// Output:
 	// run 0: tea
 	// run 1: jam
-}
-
-func check(err error) {
-	if err != nil {
-		log.Fatal(err)
-	}
 }
