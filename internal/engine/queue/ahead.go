@@ -34,6 +34,8 @@ const (
 
 	maxHold     = 25 * time.Millisecond
 	aheadWindow = 100 * time.Millisecond
+	// singlyAfterCancel is for how long a leader leases no pairs once a Cancel has had to wait for one.
+	singlyAfterCancel = time.Second
 	// minAheadVisibility leaves the second job time to extend its lease, however late it starts.
 	minAheadVisibility = time.Second
 )
@@ -120,7 +122,8 @@ func (s *server) allowsAhead(settings queuestate.Settings) bool {
 	// An older member could become the leader, and would not make Pause wait.
 	return settings.MaxAttempts != 1 &&
 		duration(settings.Visibility) >= minAheadVisibility &&
-		s.env.Meta.ClusterVersion() >= since.JobsAhead
+		s.env.Meta.ClusterVersion() >= since.JobsAhead &&
+		!s.paired.suspended()
 }
 
 // fitAhead returns the first candidates that fit a request for limit jobs, and for some more ahead. A retry is not
@@ -157,6 +160,19 @@ func (l pairedLease) revoked(st *queuestate.State) bool {
 type pairedLeases struct {
 	mu     sync.Mutex
 	recent []pairedLease // oldest first
+	resume time.Time     // monotonic; no pair is to be leased before it
+}
+
+func (p *pairedLeases) suspend() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.resume = time.Now().Add(singlyAfterCancel)
+}
+
+func (p *pairedLeases) suspended() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return time.Now().Before(p.resume)
 }
 
 func (p *pairedLeases) add(l pairedLease) {
@@ -185,7 +201,13 @@ func (p *pairedLeases) startsWithin(matches func(pairedLease) bool) time.Duratio
 // awaitCanceled returns once no worker can start a job that has been canceled, and that it may have leased ahead.
 func (s *server) awaitCanceled(ctx context.Context, queue queuestate.Token, job storage.Offset) error {
 	left := s.paired.startsWithin(func(l pairedLease) bool { return l.queue == queue && l.first <= job && job <= l.last })
-	if left > 0 && clock.Sleep(ctx, left, nil) != nil {
+	if left <= 0 {
+		return nil
+	}
+
+	// A loop over a backlog would otherwise meet a new pair in each call, and never overtake the workers.
+	s.paired.suspend()
+	if clock.Sleep(ctx, left, nil) != nil {
 		return raftlog.UnknownCause(ctx)
 	}
 	return nil

@@ -302,6 +302,29 @@ func TestOnlyTheRevocationOfAJobAheadWaits(t *testing.T) {
 	})
 }
 
+func TestALoopOfCancelsOvertakesBusyWorkers(t *testing.T) {
+	withNode(t, stele.TopicConfig{}, stele.QueueConfig{}, func(f *fixture, _ *topictest.Cluster) {
+		const jobs, jobTime = 600, 5 * time.Millisecond
+		f.produce(0, numbered(0, jobs)...)
+
+		var ran atomic.Int32
+		defer f.working(f.q, queue.WorkConfig{Workers: 1}, func(context.Context, stele.QueueMessage) error {
+			ran.Add(1)
+			time.Sleep(jobTime)
+			return nil
+		})()
+		time.Sleep(200 * time.Millisecond)
+
+		before := ran.Load()
+		for offset := range stele.Offset(jobs) {
+			f.ok(f.q.Cancel(f.ctx, 0, offset))
+		}
+
+		// The loop waits once for a pair, for 100 ms, in which the worker runs 20 jobs.
+		require.LessOrEqual(f, ran.Load()-before, int32(2*20))
+	})
+}
+
 func TestAJobAheadThatArrivesAfterPauseDoesNotStart(t *testing.T) {
 	withNode(t, stele.TopicConfig{}, stele.QueueConfig{}, func(f *fixture, c *topictest.Cluster) {
 		f.produce(0, numbered(0, 12)...)
