@@ -58,15 +58,22 @@ func (s *Store) awaitFloor() bool {
 // raiseToFloor proposes the floor whenever the members allow it, until ctx ends.
 func (s *Store) raiseToFloor(ctx context.Context) {
 	// The leader goes first, so that one entry is usually enough.
-	var pause time.Duration
+	turn := time.Now()
 	if s.config.DeferFloor || !s.group.Status().Role.IsLeader() {
-		pause = s.config.AttemptTimeout
+		turn = turn.Add(s.config.AttemptTimeout)
 	}
 
+	var pause time.Duration
 	warned := false
 	for n := 0; clock.Sleep(ctx, pause, nil) == nil && s.Failed() == nil; n++ {
 		pause = backoff.Nth(n, minFloorPause, maxFloorPause)
+
+		// The survey runs before this store's turn, because a silent member makes it take as long as the wait.
 		survey := s.surveyFloor(ctx)
+		if wait := time.Until(turn); wait > 0 && clock.Sleep(ctx, wait, nil) != nil {
+			return
+		}
+
 		reason := belowFloor(s.ClusterVersion(), survey)
 		s.gate.note(reason)
 
