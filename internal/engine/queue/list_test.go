@@ -1,20 +1,14 @@
 package queue_test
 
 import (
-	"bytes"
-	"context"
 	"iter"
-	"sync"
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/topic/topictest"
-	"github.com/stelelog/stele/transport"
 )
 
 func collect[T any](f *fixture, seq iter.Seq2[T, error]) (all []T) {
@@ -63,33 +57,4 @@ func TestJobsListsEveryStateWithoutLeasing(t *testing.T) {
 		}
 		require.ErrorAs(f, failure, new(*stele.InvalidError))
 	})
-}
-
-// A redriveHook is a transport that calls a function before it sends redriven letters.
-type redriveHook struct {
-	transport.Transport
-	before func()
-}
-
-func (h redriveHook) Call(ctx context.Context, to, method string, request []byte) ([]byte, error) {
-	if bytes.Contains(request, []byte("stele-redrive")) {
-		h.before()
-	}
-	return h.Transport.Call(ctx, to, method, request)
-}
-
-// redriveOvertaken calls Redrive on a client. Between its reads and its write, a call on f's node sends the same letters.
-func (f *fixture) redriveOvertaken(on *feature.Fixture) (first, overtaken int) {
-	overtake := sync.OnceFunc(func() {
-		var err error
-		first, err = f.q.Redrive(f.ctx)
-		assert.NoError(f, err)
-	})
-	client := on.Connect(func(c *stele.ClientConfig) { c.Transport = redriveHook{c.Transport, overtake} })
-
-	q, err := client.OpenQueue(f.ctx, "tasks", "q")
-	require.NoError(f, err)
-	overtaken, err = q.Redrive(f.ctx)
-	require.NoError(f, err)
-	return first, overtaken
 }

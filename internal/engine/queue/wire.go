@@ -12,7 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/engine/machine/queuestate"
 )
 
-// In the notation of package lease:
+// Requests and receipts have these formats:
 //
 //	request   format (byte), max messages, op
 //	receipt   version (byte: 1), incarnation (16 bytes), partition, offset, lease token
@@ -35,7 +35,6 @@ import (
 //
 // The wait of a Lease or an Ack is the number of workers that ask for a job ahead. The response can have that
 // many records beyond max messages. Releases up to 0.12.0 ignore the wait.
-const version = 1
 
 // These kinds are answered without a command.
 const (
@@ -44,11 +43,11 @@ const (
 	kindStatus queuestate.Kind = 130
 	kindSynced queuestate.Kind = 131 // wait until every partition has the catalog
 	kindCover  queuestate.Kind = 132 // like kindSynced, including partitions that were just added
-	kindJobs   queuestate.Kind = 133 // from cluster version 6; max messages is a queuestate.Stage
+	kindJobs   queuestate.Kind = 133 // max messages is a queuestate.Stage
 	// kindRecheck asks whether records with the verdict Gone are settled, for the state alone cannot
-	// tell those from the ones on disk. It needs cluster version 6.
+	// tell those from the ones on disk.
 	kindRecheck queuestate.Kind = 134
-	// kindLetters asks partition 0 for the number of waiting dead letters. It needs cluster version 7.
+	// kindLetters asks partition 0 for the number of waiting dead letters.
 	kindLetters queuestate.Kind = 135
 )
 
