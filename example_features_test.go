@@ -252,3 +252,37 @@ func exitOnError(err error) {
 		log.Fatal(err)
 	}
 }
+
+// Each run of a report reads what is new since the cursor of the previous run.
+func ExampleTopicReader_Cursor() {
+	ctx := context.Background()
+	dir, err := os.MkdirTemp("", "stele")
+	exitOnError(err)
+	defer os.RemoveAll(dir)
+	node, err := stele.Open(ctx, stele.Config{Dir: dir})
+	exitOnError(err)
+	defer node.Close(ctx)
+	_, err = node.CreateTopic(ctx, "orders", stele.TopicConfig{Retention: stele.Retention{Age: 24 * time.Hour}})
+	exitOnError(err)
+	producer, err := node.NewProducer(stele.ProducerConfig{})
+	exitOnError(err)
+	defer producer.Close(ctx)
+
+	var cursor stele.Cursor // text; store it together with the report
+	for run, order := range []string{"tea", "jam"} {
+		_, err = producer.Produce(ctx, "orders", stele.Record{Value: []byte(order)})
+		exitOnError(err)
+
+		reader, err := node.NewTopicReader(ctx, stele.TopicReaderConfig{Topics: []string{"orders"}, Cursor: cursor, StopAtEnd: true})
+		exitOnError(err)
+		for record, err := range reader.Records(ctx) {
+			exitOnError(err)
+			fmt.Printf("run %d: %s\n", run, record.Value)
+		}
+		cursor = reader.Cursor()
+		reader.Close()
+	}
+	// Output:
+	// run 0: tea
+	// run 1: jam
+}
