@@ -97,11 +97,7 @@ func (c seed) check() error {
 
 // apply is atomic. It leaves existing topics and settings unchanged.
 func (c seed) apply(t *tx) (any, error) {
-	_, seeded := record(t, []byte{tableSeeded}, func(d *decoder) bool {
-		d.Version(recordVersion)
-		return true
-	})
-	if seeded {
+	if isSeeded(t) {
 		return false, nil
 	}
 
@@ -124,6 +120,19 @@ func (c seed) apply(t *tx) (any, error) {
 
 	t.put([]byte{tableSeeded}, []byte{recordVersion})
 	return true, nil
+}
+
+// Seeded reports whether any node has seeded the cluster. The result may be stale.
+func (s *Store) Seeded() (bool, error) {
+	return readCurrent(s.machine.db, isSeeded)
+}
+
+func isSeeded(t *tx) bool {
+	_, seeded := record(t, []byte{tableSeeded}, func(d *decoder) bool {
+		d.Version(recordVersion)
+		return true
+	})
+	return seeded
 }
 
 // Seed atomically writes a new cluster's initial state, leaving existing topics and settings

@@ -18,20 +18,26 @@ import (
 // the metadata changes sooner.
 const seedRetryDelay = time.Second
 
-// InitialState proposes state. Only the first proposal in the cluster takes effect.
-func InitialState(ctx context.Context, meta *metastore.Store, state metastore.InitialState, log *zap.Logger) error {
-	if len(state.Settings)+len(state.Topics) == 0 {
-		return nil
-	}
+// InitialState proposes state. Only the first proposal in the cluster takes effect. It calls tried
+// after each attempt, or if none is needed.
+func InitialState(ctx context.Context, meta *metastore.Store, state metastore.InitialState, tried func(), log *zap.Logger) error {
 	select {
 	case <-meta.CaughtUp():
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 
+	// A restart must not wait for a write, which a full disk would hold up.
+	if seeded, err := meta.Seeded(); seeded && err == nil {
+		tried()
+		return nil
+	}
+
 	for {
 		_, changed := meta.Watch()
 		seeded, err := meta.Seed(ctx, state)
+		tried()
+
 		switch {
 		case err == nil:
 			if seeded {

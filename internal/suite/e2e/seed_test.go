@@ -3,13 +3,17 @@
 package e2e
 
 import (
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
+	"github.com/stelelog/stele/internal/testkit/virtual"
+	"github.com/stelelog/stele/topic/topictest"
 )
 
 // InitialState is applied once, regardless of restarts and later configuration changes. A deleted
@@ -65,6 +69,50 @@ func TestInitialStateIsMadeOnce(t *testing.T) {
 			requireSetting(i, "zone", "")
 		}
 	})
+}
+
+// seedSlowly gives a node an initial topic, and a disk on which creating that takes time.
+func seedSlowly(cfg *stele.Config) {
+	cfg.InitialState = stele.InitialState{Topics: []stele.TopicSpec{{Name: "orders"}}}
+	cfg.FS.(*simfs.FS).SetHook(func(op simfs.Op) error {
+		if op.Kind == simfs.OpSync && strings.Contains(op.Path, "/journal/") {
+			time.Sleep(20 * time.Millisecond)
+		}
+		return nil
+	})
+}
+
+func TestASingleNodeHasItsInitialTopicsWhenItHasOpened(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		cfg := stele.Config{
+			Dir:          "data",
+			FS:           simfs.New(1),
+			DiskReserve:  -1,
+			JournalBytes: 1 << 20,
+		}
+		seedSlowly(&cfg)
+		node, err := stele.Open(t.Context(), cfg)
+		require.NoError(t, err)
+		defer node.Abort()
+
+		producer, err := node.NewProducer(stele.ProducerConfig{})
+		require.NoError(t, err)
+		_, err = producer.Produce(t.Context(), "orders", stele.Record{})
+		require.NoError(t, err)
+	})
+}
+
+func TestTheFirstCallFindsTheInitialTopics(t *testing.T) {
+	for _, nodes := range []int{1, 3} {
+		virtual.Test(t, func(t *testing.T) {
+			c := topictest.Start(t, nodes, seedSlowly)
+			for i := range nodes {
+				all, err := c.Node(i).ListTopics(t.Context())
+				require.NoError(t, err)
+				require.Len(t, all, 1, "on member %d of %d", i, nodes)
+			}
+		})
+	}
 }
 
 func incarnations(t *testing.T, n *stele.Node) map[string]string {
