@@ -111,7 +111,13 @@ func TestANewLeaderListsDeadLettersWhenItStarts(t *testing.T) {
 				f.Kill(i)
 				f.Restart(i)
 				virtual.Until(time.Minute, 100*time.Millisecond, func() bool { return listed() || len(problems()) == 0 })
-				virtual.Until(2200*time.Millisecond, 100*time.Millisecond, listed) // a leader starts its feature servers within 2 s
+
+				// A leader starts its feature servers within 2 s. One that has just restarted may hand over first.
+				leader := f.Leader("t", 0)
+				virtual.Until(2200*time.Millisecond, 100*time.Millisecond, listed)
+				if f.Leader("t", 0) != leader {
+					virtual.Until(2200*time.Millisecond, 100*time.Millisecond, listed)
+				}
 				require.True(t, listed(), "after a restart of node %d of %d: %+v", i, nodes, problems())
 			}
 		})
