@@ -82,26 +82,6 @@ func seedSlowly(cfg *stele.Config) {
 	})
 }
 
-func TestASingleNodeHasItsInitialTopicsWhenItHasOpened(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
-		cfg := stele.Config{
-			Dir:          "data",
-			FS:           simfs.New(1),
-			DiskReserve:  -1,
-			JournalBytes: 1 << 20,
-		}
-		seedSlowly(&cfg)
-		node, err := stele.Open(t.Context(), cfg)
-		require.NoError(t, err)
-		defer node.Abort()
-
-		producer, err := node.NewProducer(stele.ProducerConfig{})
-		require.NoError(t, err)
-		_, err = producer.Produce(t.Context(), "orders", stele.Record{})
-		require.NoError(t, err)
-	})
-}
-
 func TestTheFirstCallFindsTheInitialTopics(t *testing.T) {
 	for _, nodes := range []int{1, 3} {
 		virtual.Test(t, func(t *testing.T) {
