@@ -25,6 +25,11 @@ var intended = []change{{
 	figures:  "produce-async/during/p95-ms|produce-rarely/during/success",
 	reason: "A restarted member writes while its disk stalls, so the leaders get whole bursts, as in the calm phases. Those exceed " +
 		"the page that the simulated disks write for free. On the releases that member's calls wait or fail, and the rest fit.",
+}, {
+	releases: []string{"99c75702", "7e73f899"},
+	scenario: "; shutdown of member . and . more ",
+	figures:  "dead_letters_waiting/during/listed",
+	reason:   "A restarted cluster has its leaders sooner, so it lists its dead letters sooner. Their number is judged separately.",
 }}
 
 // splitIntended separates the regressions from the figures that a listed change explains.
