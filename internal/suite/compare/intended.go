@@ -30,6 +30,12 @@ var intended = []change{{
 	scenario: "; shutdown of member . and . more ",
 	figures:  "dead_letters_waiting/during/listed",
 	reason:   "A restarted cluster has its leaders sooner, so it lists its dead letters sooner. Their number is judged separately.",
+}, {
+	releases: []string{"99c75702", "7e73f899"},
+	scenario: "^seed 4: ",
+	figures:  "(produce|reader)/during/p95-ms",
+	reason: "The leaders are even again soon after the restart of the past. Two of six partitions therefore have their leader beyond " +
+		"the cut link instead of one, so that more than 5% of the calls wait for it.",
 }}
 
 // splitIntended separates the regressions from the figures that a listed change explains.
