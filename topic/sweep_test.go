@@ -113,7 +113,12 @@ func TestWhatWasDeletedIsReclaimed(t *testing.T) {
 			rig.Settle(t, "reclaimed where it was seen", func() bool { return isClean(c.Node(id)) })
 		}
 		c.Start(3)
-		rig.Settle(t, "reclaimed where it was missed", func() bool { return isClean(c.Node(3)) })
+
+		// A node is also clean before it has set the directories aside, so wait for all five of them.
+		rig.Settle(t, "reclaimed where it was missed", func() bool {
+			got, _ := checked.events()
+			return len(got) >= 5 && isClean(c.Node(3))
+		})
 		rig.Settle(t, "opened", func() bool { return len(c.Node(3).Topics.Status()) == 2 })
 		require.Equal(t, want, c.Node(3).Dump("orders", 0))
 		for _, n := range c.Running() {
