@@ -99,9 +99,9 @@ type floorSurvey struct {
 
 // allows reports whether the version may be raised to the floor.
 //
-// A silent member does not prevent that, since it may never return. If it returns with an older build, the
-// entry stops it. A member that answers does prevent it: its operator may want to roll back, and a raise
-// cannot be undone.
+// A silent member does not prevent that, since it may never return. If it returns with a build that lacks
+// that version, the entry stops it. A member that answers does prevent the raise: its operator may want to
+// roll back, and a raise cannot be undone.
 func (f floorSurvey) allows(conf raftlog.ConfState) bool {
 	supports := func(r raftlog.ReplicaID) bool { return slices.Contains(f.support, r) }
 	return len(f.older) == 0 && isMajority(conf.Voters, conf.VotersOutgoing, supports)
