@@ -94,6 +94,15 @@ func (f *limited) restartWith(limit int) {
 	f.WaitReady()
 }
 
+// saveCommit makes each replica of a topic of one partition store that its entries so far are committed. It
+// does that only with its next entry, and after a crash a new leader may send it the later ones again.
+func (f *limited) saveCommit(topic string) {
+	f.Helper()
+	next := (f.Leader(topic, 0) + 1) % f.Len()
+	require.NoError(f, f.Current().TransferLeadership(f.Ctx, stele.TopicPartition{Topic: topic}, fmt.Sprint("node-", next)))
+	virtual.Sleep(20 * time.Millisecond) // the new leader's first entry reaches all
+}
+
 // noise returns a record with a key, and this Size, that cannot be compressed.
 func (f *limited) noise(size int) stele.Record {
 	b := make([]byte, size)
@@ -423,6 +432,9 @@ func TestLimitCutsBatchesThatWereWrittenWithoutIt(t *testing.T) {
 			f.holds("t", want...)
 			f.holds("table", want...)
 		}
+		f.saveCommit("t")
+		f.saveCommit("table")
+		f.saveCommit("large")
 
 		f.restartWith(mib)
 		f.Use(f.client())
