@@ -21,6 +21,12 @@ var intended = []change{{
 	reason:   "A leader whose link crawls hands over, and is listed for as long as it avoids leadership.",
 }, {
 	releases: []string{"99c75702", "7e73f899"},
+	scenario: "; crawl of ",
+	figures:  "create-topic/after/p95-ms",
+	reason: "That node avoids leadership for a minute, even if its link recovers sooner. A new partition that prefers it " +
+		"gets another leader after an election timeout.",
+}, {
+	releases: []string{"99c75702", "7e73f899"},
 	scenario: "^seed 1: ",
 	figures:  "produce-async/during/p95-ms|produce-rarely/during/success",
 	reason: "A restarted member writes while its disk stalls, so the leaders get whole bursts, as in the calm phases. Those exceed " +
