@@ -2,9 +2,11 @@ package main
 
 import (
 	"context"
+	"errors"
 	"math/rand/v2"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/stelelog/stele"
@@ -64,6 +66,10 @@ func (s *natsSubject) FirstSince(ctx context.Context, t time.Time) error {
 		return err
 	}
 
-	_, err = consumer.Next()
-	return err
+	// A consumer on another server may not be known to the client's server yet.
+	for {
+		if _, err := consumer.Next(); !errors.Is(err, nats.ErrNoResponders) || ctx.Err() != nil {
+			return err
+		}
+	}
 }
