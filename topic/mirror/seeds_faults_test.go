@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/pipenet"
 	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 )
 
 // drawFaults returns every kind of fault, in a drawn order.
@@ -218,6 +219,11 @@ func (s *story) rollBackSource(junk int) {
 	s.bootOn(s.source, right)
 	s.writeTo(0, 1)
 	s.settle()
+
+	// Until the destination has heard that the stop is over, it would rightly copy a restored source again.
+	runs := func() bool { return s.destination.sources()[0].Stopped == "" }
+	virtual.Until(reportRetry+watchEvery, watchEvery, runs)
+	require.True(s, runs(), "the destination still lists the source as stopped")
 }
 
 func (s *story) restoreSource() {
