@@ -24,6 +24,7 @@ var exceptions = []exception{
 	{"A snapshot of a store or state machine", []string{"snapshot"}, []string{"restarts"}},
 	{"The search for superseded records", []string{"compaction"}, []string{"restarts", "transfers"}},
 	{"The upload of one large write", []string{"large Produce", "large Put"}, []string{"restarts", "transfers"}},
+	{"The download of one large value", []string{"large Get"}, []string{"restarts"}},
 }
 
 // eventWords has the manual's words for each event.
