@@ -41,6 +41,7 @@ func withVictim(t *testing.T, cfg Config, fill func(*site), test func(*victim), 
 func (v *victim) read(name string) {
 	if name == "t" && v.reads.Add(-1) == 0 {
 		assert.NoError(v, v.Current().DeleteTopic(v.Ctx, "t", stele.WithGrace(0)))
+		time.Sleep(time.Millisecond) // the replica closes in the background, and would serve this read until then
 	}
 }
 
