@@ -68,7 +68,7 @@ func (s *spans) check(t *testing.T) map[string]int {
 			require.Contains(t, []string{topic.OpProduce, topic.OpForward}, x.inside.Name)
 			if x.inside.Name == topic.OpForward {
 				require.Equal(t, x.inside.Leader, x.Leader)
-				require.Equal(t, x.inside.Records, x.Records)
+				require.True(t, s.wasForwarded(x), "%+v", x)
 			}
 		default:
 			require.Nil(t, x.inside, "%+v", x)
@@ -81,6 +81,15 @@ func (s *spans) check(t *testing.T) map[string]int {
 		}
 	}
 	return names
+}
+
+// wasForwarded reports whether a commit has a forward with the same attributes. That need not be its parent, because
+// batches that share a request carry the values of the first. The caller holds s.mu.
+func (s *spans) wasForwarded(commit *span) bool {
+	return slices.ContainsFunc(s.all, func(x *span) bool {
+		sameBatch := x.Topic == commit.Topic && x.Partition == commit.Partition && x.Records == commit.Records
+		return x.Name == topic.OpForward && x.Leader == commit.Leader && sameBatch
+	})
 }
 
 // Every span ends, including those of abandoned attempts.
