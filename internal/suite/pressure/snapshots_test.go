@@ -122,7 +122,7 @@ func TestSnapshotsAtMostDoubleTheLatencyOfWrites(t *testing.T) {
 		"cloud disks": {
 			diskBytes:  125e6,
 			valueBytes: 32_000,
-			duration:   5 * time.Second,
+			duration:   15 * time.Second, // the second snapshot waits for up to 10 s
 			leader:     "node-1",
 		},
 	} {
@@ -200,10 +200,11 @@ func TestTheLogOfASaturatedStoreIsTrimmed(t *testing.T) {
 		calls.Wait()
 		c.limit(bottleneck{})
 
-		// The log reaches back two snapshots, and grows while the third is written.
+		// The log reaches back two snapshots, and grows while the third is written. These are 10 s apart, or a sixth of the run.
+		between := max(stateBytes, written*valueBytes/6)
 		t.Logf("the log had up to %.1f times the store's bytes, of %.1f written", float64(peak*valueBytes)/stateBytes,
 			float64(written*valueBytes)/stateBytes)
-		assert.Less(t, peak*valueBytes, int64(4*stateBytes))
+		assert.Less(t, peak*valueBytes, 3*between+stateBytes)
 		assert.Greater(t, written*valueBytes, int64(8*stateBytes))
 	})
 }
