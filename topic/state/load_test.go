@@ -257,7 +257,6 @@ func TestABackupKeepsTheLoadAndTheFence(t *testing.T) {
 			f.OK(f.lead(restored, 3).Propose(f.ctx, []byte("restored")))
 			require.Equal(f, []string{"old", "new", "restored"}, f.items(0))
 		}
-
 	})
 }
 

@@ -4,6 +4,8 @@ package main
 
 import (
 	"os"
+	"path/filepath"
+	"strings"
 	"testing"
 	"testing/fstest"
 	"time"
@@ -25,6 +27,41 @@ func TestEveryEntryApplies(t *testing.T) {
 			t.Errorf("%s: %s: %v", m.pos, m.name, err)
 		}
 	}
+}
+
+// Only the full run would otherwise notice a test that was renamed or deleted.
+func TestEveryEntryNamesATest(t *testing.T) {
+	list, err := readList(listFiles)
+	require.NoError(t, err)
+
+	sources := map[string]string{} // of each package's tests
+	for _, m := range list {
+		if m.redundant != "" {
+			continue
+		}
+		if sources[m.testPkg] == "" {
+			sources[m.testPkg] = readTests(t, filepath.Join("../../..", m.testPkg))
+		}
+
+		name, _, _ := strings.Cut(m.run, "/")
+		if !strings.Contains(sources[m.testPkg], "func "+name) {
+			t.Errorf("%s: %s: %s has no test %s", m.pos, m.name, m.testPkg, name)
+		}
+	}
+}
+
+// readTests returns the text of all test files in a directory.
+func readTests(t *testing.T, dir string) string {
+	files, err := filepath.Glob(filepath.Join(dir, "*_test.go"))
+	require.NoError(t, err)
+
+	var all strings.Builder
+	for _, file := range files {
+		text, err := os.ReadFile(file)
+		require.NoError(t, err)
+		all.Write(text)
+	}
+	return all.String()
 }
 
 func TestVerdicts(t *testing.T) {
