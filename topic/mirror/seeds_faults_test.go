@@ -222,8 +222,7 @@ func (s *story) rollBackSource(junk int) {
 
 	// Until the destination has heard that the stop is over, it would rightly copy a restored source again.
 	runs := func() bool { return s.destination.sources()[0].Stopped == "" }
-	virtual.Until(reportRetry+watchEvery, watchEvery, runs)
-	require.True(s, runs(), "the destination still lists the source as stopped")
+	require.True(s, virtual.Until(reportRetry+watchEvery, watchEvery, runs), "the destination still lists the source as stopped")
 }
 
 func (s *story) restoreSource() {

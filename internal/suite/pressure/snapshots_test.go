@@ -200,7 +200,8 @@ func TestTheLogOfASaturatedStoreIsTrimmed(t *testing.T) {
 		calls.Wait()
 		c.limit(bottleneck{})
 
-		// The log reaches back two snapshots, and grows while the third is written. These are 10 s apart, or a sixth of the run.
+		// The log reaches back two snapshots, and grows while the third is written. Snapshots are at least 10 s
+		// apart, in which the log gets a sixth of this minute's writes.
 		between := max(stateBytes, written*valueBytes/6)
 		t.Logf("the log had up to %.1f times the store's bytes, of %.1f written", float64(peak*valueBytes)/stateBytes,
 			float64(written*valueBytes)/stateBytes)
