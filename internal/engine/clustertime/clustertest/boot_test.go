@@ -23,7 +23,11 @@ func runIn(t *testing.T, theYear, nodes int, test func(site)) {
 	virtual.TestIn(t, theYear, func(t *testing.T) {
 		f := feature.Start(t, nodes, func(cfg *stele.Config) { cfg.Tick = 200 * time.Millisecond })
 		f.Allow(100 * day)
-		virtual.Sleep(time.Second) // a node that is killed before its first checkpoint knows of no earlier date
+
+		// A node that is killed before its first checkpoint knows of no earlier date. The pause is also how far the
+		// first append times are ahead of that checkpoint. A deadline gets a timer only from a second on, so with
+		// a pause of one second it would be on time or a second late by chance.
+		virtual.Sleep(1500 * time.Millisecond)
 		test(site{f})
 	})
 }
