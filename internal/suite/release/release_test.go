@@ -113,6 +113,7 @@ func checkAndAppend(t *testing.T, dir string, n int) {
 		checkVersion7(ctx, t, nodes[n-Records], dir)
 		checkVersion8(ctx, t, nodes[n-Records], dir)
 		checkVersion10(ctx, t, nodes[n-Records], dir)
+		checkVersion11(ctx, t, nodes[n-Records], dir)
 		if n > Records {
 			resumeMail(ctx, t, nodes[0])
 		}

@@ -42,8 +42,8 @@ func OpenDevice(ctx context.Context, dir string) (Device, error) {
 	return Device{node, network}, err
 }
 
-// MirrorTo copies MirroredTopic to the cluster of node. stop ends the mirror, and waits for that.
-func (d Device) MirrorTo(ctx context.Context, node *stele.Node) (stop func()) {
+// MirrorTo copies a topic to the cluster of node. stop ends the mirror, and waits for that.
+func (d Device) MirrorTo(ctx context.Context, node *stele.Node, topic string) (stop func()) {
 	remote := mirror.Dial(stele.ClientConfig{
 		Cluster:   "device",
 		Addrs:     []string{deviceAddr},
@@ -53,7 +53,7 @@ func (d Device) MirrorTo(ctx context.Context, node *stele.Node) (stop func()) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		_ = remote.Pull(ctx, node, mirror.Config{Topic: MirroredTopic}) // the callers check what arrives
+		_ = remote.Pull(ctx, node, mirror.Config{Topic: topic}) // the callers check what arrives
 	}()
 
 	return func() {

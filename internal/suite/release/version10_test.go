@@ -24,7 +24,7 @@ func checkVersion10(ctx context.Context, t *testing.T, node *stele.Node, dir str
 	defer device.Abort()
 
 	// A wait for the last record could end before the repeats of a mirror that has lost its position.
-	stop := device.MirrorTo(ctx, node)
+	stop := device.MirrorTo(ctx, node, MirroredTopic)
 	time.Sleep(10 * time.Second)
 	stop()
 

@@ -16,7 +16,7 @@ func (w writer) version10() {
 	source := writer{w.ctx, w.dir, device.Node, must(device.NewProducer(stele.ProducerConfig{}))}
 	source.produce(release.MirroredTopic, 0, copied)
 
-	stop := device.MirrorTo(w.ctx, w.node)
+	stop := device.MirrorTo(w.ctx, w.node, release.MirroredTopic)
 	await(func() bool { return must(w.node.Offsets(w.ctx, release.MirroredTopic))[0].End == copied })
 	stop()
 
