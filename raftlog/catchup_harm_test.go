@@ -65,3 +65,13 @@ func TestAttemptsAtFullSpeedBecomeRare(t *testing.T) {
 	}
 	require.Equal(t, firstHold, sufferAfter(time.Minute), "after a long time at full speed")
 }
+
+func TestAnIdleNodeHoldsCatchUpAtItsFirstHarm(t *testing.T) {
+	var h harmWatch
+	now := time.Now()
+	h.learn(now, writesOf(1, time.Millisecond), harmPeriod)
+
+	now = now.Add(harmPeriod)
+	h.judge(now, writesOf(1, 2*noticeableDelay), harmPeriod)
+	require.Equal(t, firstHold, h.until.Sub(now))
+}

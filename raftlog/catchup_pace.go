@@ -202,7 +202,7 @@ func (h *harmWatch) judge(now time.Time, writes writeTimes, period time.Duration
 
 	switch lasted := h.sinceRaise(now); {
 	case lasted < 0: // it is still held
-	case lasted < max(h.hold, time.Second):
+	case h.hold > 0 && lasted < max(h.hold, time.Second): // an earlier hold has not helped
 		h.hold = min(holdGrowth*h.hold, longestHold)
 	default:
 		h.hold = firstHold
