@@ -18,45 +18,46 @@ import (
 // progress. The zero value is empty, and safe for concurrent use.
 type confirmations struct {
 	mu      sync.Mutex
-	waiting map[string]chan struct{} // by the ID of the batch
+	waiting map[string]chan bool // by the ID of the batch; each takes confirmBatchIn.More
 }
 
-// await ends a batch in out, and waits until the caller has confirmed it.
-func (c *confirmations) await(ctx context.Context, out *recordWriter) error {
+// await ends a batch in out, and waits until the caller has confirmed it. It reports whether the caller wants more
+// records in the next.
+func (c *confirmations) await(ctx context.Context, out *recordWriter) (more bool, _ error) {
 	id := rand.Text() // no other user can guess it
 	confirmed := c.add(id)
-	defer c.release(id)
+	defer c.release(id, false)
 
 	out.line(api.BatchLine{Batch: id})
 	if err := out.flush(); err != nil {
-		return err
+		return false, err
 	}
 
 	select {
-	case <-confirmed:
-		return nil
+	case more := <-confirmed:
+		return more, nil
 	case <-ctx.Done():
-		return ctx.Err()
+		return false, ctx.Err()
 	}
 }
 
-func (c *confirmations) add(id string) <-chan struct{} {
+func (c *confirmations) add(id string) <-chan bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.waiting == nil {
-		c.waiting = map[string]chan struct{}{}
+		c.waiting = map[string]chan bool{}
 	}
-	c.waiting[id] = make(chan struct{})
+	c.waiting[id] = make(chan bool, 1)
 	return c.waiting[id]
 }
 
 // release ends the wait for a batch, and reports whether there was one.
-func (c *confirmations) release(id string) bool {
+func (c *confirmations) release(id string, more bool) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	confirmed, found := c.waiting[id]
 	if found {
-		close(confirmed)
+		confirmed <- more
 		delete(c.waiting, id)
 	}
 	return found
@@ -65,6 +66,7 @@ func (c *confirmations) release(id string) bool {
 type confirmBatchIn struct {
 	groupRef
 	Batch string `param:"batch,required,private" help:"<ID> in the line that ended the batch"`
+	More  bool   `param:"more" help:"make the next batch up to 16 times as large, which saves round trips"`
 }
 
 // errOtherNode has no status of 500 or more, which would make a load balancer take the node for broken.
@@ -72,7 +74,7 @@ var errOtherNode = &requestError{http.StatusMisdirectedRequest, stele.OutcomeRet
 	"this node awaits no confirmation of that batch; if a load balancer chose the node, bypass the load balancer"}
 
 func (s *Server) confirmBatch(_ context.Context, in confirmBatchIn) (none, error) {
-	if !s.unconfirmed.release(in.Batch) {
+	if !s.unconfirmed.release(in.Batch, in.More) {
 		return none{}, errOtherNode
 	}
 	return none{}, nil
