@@ -80,8 +80,14 @@ func (d *Daemon) checkNotEmptied(ctx context.Context) error {
 	if isNew, err := d.isNew(ctx); !isNew {
 		return err
 	}
+
+	// A restore needs an empty cluster, so the flag is refused for a program whose clusters begin with topics.
+	restore := "restart with -restore-archive auto"
+	if len(d.flags.Config.InitialState.Topics) > 0 {
+		restore = "create the topics of Config.InitialState with EnsureTopic instead, and restart on empty directories with -restore-archive auto"
+	}
 	return fmt.Errorf("the cluster is empty, but -archive has its history %s: check that the data volumes are mounted; "+
-		"to restore the data, restart with -restore-archive auto; to start afresh, give -archive another location", histories[i].Name)
+		"to restore the data, %s; to start afresh, give -archive another location", histories[i].Name, restore)
 }
 
 // isNew reports whether the cluster has neither topics nor an archive of its own. It is false after an error.

@@ -32,7 +32,8 @@ var (
 	MirrorLostKeys = MirrorRefused.variant("If a compacted source has lost records that were copied",
 		"The destination may have keys and values that the source no longer has. Delete the destination's topic and create it again, "+
 			"and the mirror fills it. If other sources feed that topic, run `stele mirror forget -source {worker} -topic TOPIC -id ID` "+
-			"with the id in the detail instead. That copies all values again, but leaves the extra keys in place.")
+			"with the id in the detail instead. That copies all values again, but leaves the extra keys in place. "+
+			"If several calls of `Pull` feed the topic under one name, give each its own `Name`.")
 	MirrorCircle = MirrorRefused.variant("If a pulled record came from the destination",
 		"The mirrors form a circle. Pull into a topic that is not pushed, by setting `Config.To`.")
 	MirrorMissedDelete = MirrorRefused.variant("If the source has removed tombstones that were not copied",
