@@ -66,7 +66,7 @@ func (c *confirmations) release(id string, more bool) bool {
 type confirmBatchIn struct {
 	groupRef
 	Batch string `param:"batch,required,private" help:"<ID> in the line that ended the batch"`
-	More  bool   `param:"more" help:"make the next batch up to 16 times as large, which saves round trips"`
+	More  bool   `param:"more" help:"allow 16,000 records in the next batch instead of 1,000, which saves round trips"`
 }
 
 // errOtherNode has no status of 500 or more, which would make a load balancer take the node for broken.

@@ -3,16 +3,16 @@ package server
 import (
 	"context"
 	"errors"
-	"time"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/engine/group"
 )
 
-// A batch is what one Poll returns. Each costs a far receiver a round trip, so it can ask for larger ones. Those hold
-// up to largeBatchPolls results of about 1 MiB at most, as long as each is there within nextPollWait.
+// The most records in a batch, which also ends after about 1 MiB. Each batch costs a far receiver a round trip, so it
+// can ask for large ones.
 const (
-	largeBatchPolls = 16
-	nextPollWait    = 5 * time.Millisecond
+	usualBatch = 1000
+	largeBatch = 16_000
 )
 
 // forward sends up to limit records, and commits each batch once deliver has succeeded. deliver reports whether
@@ -22,11 +22,12 @@ func (o *recordWriter) forward(ctx context.Context, consumer *stele.Consumer, li
 		return err
 	}
 
-	for polls := 1; limit > 0; {
-		records, err := pollBatch(ctx, consumer, polls, limit)
+	for size := usualBatch; limit > 0; {
+		records, err := (*group.Consumer)(consumer).PollUpTo(ctx, size)
 		if err != nil {
 			return err
 		}
+		records = records[:min(int64(len(records)), limit)]
 		limit -= int64(len(records))
 
 		for _, r := range records {
@@ -38,9 +39,9 @@ func (o *recordWriter) forward(ctx context.Context, consumer *stele.Consumer, li
 			return err
 		}
 
-		polls = 1
+		size = usualBatch
 		if more {
-			polls = largeBatchPolls
+			size = largeBatch
 		}
 
 		// The next owner of a revoked partition repeats its records.
@@ -49,27 +50,4 @@ func (o *recordWriter) forward(ctx context.Context, consumer *stele.Consumer, li
 		}
 	}
 	return nil
-}
-
-// pollBatch returns at most limit records from at most polls calls of Poll. Only the first call waits for long.
-func pollBatch(ctx context.Context, consumer *stele.Consumer, polls int, limit int64) ([]stele.ConsumerRecord, error) {
-	records, err := consumer.Poll(ctx)
-	if err != nil {
-		return nil, err
-	}
-
-	for ; polls > 1 && int64(len(records)) < limit; polls-- {
-		brief, cancel := context.WithTimeout(ctx, nextPollWait)
-		next, err := consumer.Poll(brief)
-		cancel()
-
-		if errors.Is(err, context.DeadlineExceeded) {
-			break
-		}
-		if err != nil {
-			return nil, err // nothing of this batch was sent, so nothing of it is committed
-		}
-		records = append(records, next...)
-	}
-	return records[:min(int64(len(records)), limit)], nil
 }
