@@ -51,12 +51,6 @@ func (c *Consumer) endTurn(patience time.Duration) {
 
 // Poll implements stele.Consumer.Poll.
 func (c *Consumer) Poll(ctx context.Context) ([]Record, error) {
-	return c.PollUpTo(ctx, c.cfg.MaxPollRecords)
-}
-
-// PollUpTo is Poll with another limit on the number of records. Collecting several results of Poll is not the same,
-// because each call may hand over a partition whose records the caller has yet to commit.
-func (c *Consumer) PollUpTo(ctx context.Context, maxRecords int) ([]Record, error) {
 	if err := c.takeTurn(ctx); err != nil {
 		return nil, wrap(err, "poll", c.cfg.Group)
 	}
@@ -83,7 +77,7 @@ func (c *Consumer) PollUpTo(ctx context.Context, maxRecords int) ([]Record, erro
 	}
 
 	records := append(make([]Record, 0, c.poller.size), r)
-	for size := r.Size(); len(records) < maxRecords && size < fetch.TurnBytes && c.tryNext(&r); size += r.Size() {
+	for size := r.Size(); len(records) < c.cfg.MaxPollRecords && size < fetch.TurnBytes && c.tryNext(&r); size += r.Size() {
 		records = append(records, r)
 	}
 

@@ -7,7 +7,6 @@ import (
 	"io"
 	"net/http"
 	"net/url"
-	"strconv"
 	"strings"
 	"time"
 
@@ -23,17 +22,6 @@ type groupMember struct {
 	client *client.Client
 	addr   string // of the node
 	group  string // the group's URL path
-
-	roundTrip time.Duration // of the last confirmation
-}
-
-// farFrom is the round trip from which confirmations can take most of the time.
-const farFrom = 10 * time.Millisecond
-
-// wantsMore reports whether larger batches are worth it. An interrupt repeats more records then, so they are only for
-// a far node, and only while printing takes less time than confirming.
-func wantsMore(roundTrip, printing time.Duration) bool {
-	return roundTrip >= farFrom && printing < roundTrip
 }
 
 // A recordBatch holds the records that the node commits together, once the command has confirmed their ID.
@@ -48,7 +36,7 @@ func (f *flags) joinGroup(ctx context.Context, c *client.Client, group, action s
 	stream, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	m := &groupMember{client: c, group: group}
+	m := groupMember{client: c, group: group}
 	var response *http.Response
 	err := c.AnyNode(ctx, 0, func(joining context.Context, addr string) (err error) {
 		defer context.AfterFunc(joining, cancel)() // -timeout bounds only the join
@@ -121,31 +109,25 @@ func readBatches(ctx context.Context, response io.Reader, asJSON bool, batches c
 }
 
 // printBatch prints a batch, and confirms it once the output has taken all of it. stream ends with the membership.
-func (f *flags) printBatch(stream context.Context, m *groupMember, batch *recordBatch) error {
-	began := time.Now()
+func (f *flags) printBatch(stream context.Context, m groupMember, batch *recordBatch) error {
 	if _, err := batch.output.WriteTo(f.io.records(f.json())); err != nil {
 		return err
 	}
-	more := wantsMore(m.roundTrip, time.Since(began))
 
 	// If the membership has ended, the last line of its response has the outcome.
-	if err := m.confirm(stream, batch.id, more); err != nil && stream.Err() == nil {
+	if err := m.confirm(stream, batch.id); err != nil && stream.Err() == nil {
 		return fmt.Errorf("the last %s may be delivered again: %w", api.Plural(batch.records, "record", "records"), err)
 	}
 	return nil
 }
 
 // confirm lets the node commit a batch. Repeating that is harmless, so it tries until the client's timeout.
-func (m *groupMember) confirm(ctx context.Context, id string, more bool) error {
-	query := url.Values{"batch": {id}, "more": {strconv.FormatBool(more)}}
+func (m groupMember) confirm(ctx context.Context, id string) error {
 	until := time.Now().Add(m.client.Timeout)
 	for pause := time.Duration(0); ; pause = backoff.Next(pause, time.Millisecond, 250*time.Millisecond) {
-		sent := time.Now()
 		attempt, cancel := context.WithTimeout(ctx, m.client.Timeout)
-		err := m.client.JSONFrom(attempt, m.addr, http.MethodPost, m.group+"/confirm", query, nil, nil)
+		err := m.client.JSONFrom(attempt, m.addr, http.MethodPost, m.group+"/confirm", url.Values{"batch": {id}}, nil, nil)
 		cancel()
-		m.roundTrip = time.Since(sent)
-
 		if err == nil || client.RemoteOutcome(err) == stele.OutcomeRefused || time.Now().After(until) {
 			return err
 		}

@@ -176,30 +176,3 @@ func TestQueueReceiveFailsIfItCannotPrint(t *testing.T) {
 	require.Contains(t, errs.String(), "the jobs stay leased")
 	require.Zero(t, o.queue("t", "q").Acked)
 }
-
-func TestOnlyAFarNodeAndFastOutputGetLargeBatches(t *testing.T) {
-	require.True(t, wantsMore(40*time.Millisecond, time.Millisecond))
-	require.False(t, wantsMore(time.Millisecond, 0), "a near node")
-	require.False(t, wantsMore(40*time.Millisecond, time.Second), "slow output")
-}
-
-func TestGroupConsumeSavesRoundTripsToAFarNode(t *testing.T) {
-	t.Parallel()
-	const records = 30_000
-	o, lines := withBacklog(t, records+1)
-
-	var confirmations atomic.Int64
-	far := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if strings.HasSuffix(r.URL.Path, "/confirm") {
-			confirmations.Add(1)
-			time.Sleep(5 * farFrom)
-		}
-		o.handler.ServeHTTP(w, r)
-	}))
-	defer far.Close()
-
-	got := mustRun(t, "", words(fmt.Sprint("group consume -group g -topic t -http ", far.URL, " -n ", records))...)
-	require.Equal(t, lines, fmt.Sprintln(got+fmt.Sprint(records)), "all but the last record")
-	require.Equal(t, records, o.committed())
-	require.Less(t, confirmations.Load(), int64(records/1000))
-}

@@ -18,46 +18,45 @@ import (
 // progress. The zero value is empty, and safe for concurrent use.
 type confirmations struct {
 	mu      sync.Mutex
-	waiting map[string]chan bool // by the ID of the batch; each takes confirmBatchIn.More
+	waiting map[string]chan struct{} // by the ID of the batch
 }
 
-// await ends a batch in out, and waits until the caller has confirmed it. It reports whether the caller wants more
-// records in the next.
-func (c *confirmations) await(ctx context.Context, out *recordWriter) (more bool, _ error) {
+// await ends a batch in out, and waits until the caller has confirmed it.
+func (c *confirmations) await(ctx context.Context, out *recordWriter) error {
 	id := rand.Text() // no other user can guess it
 	confirmed := c.add(id)
-	defer c.release(id, false)
+	defer c.release(id)
 
 	out.line(api.BatchLine{Batch: id})
 	if err := out.flush(); err != nil {
-		return false, err
+		return err
 	}
 
 	select {
-	case more := <-confirmed:
-		return more, nil
+	case <-confirmed:
+		return nil
 	case <-ctx.Done():
-		return false, ctx.Err()
+		return ctx.Err()
 	}
 }
 
-func (c *confirmations) add(id string) <-chan bool {
+func (c *confirmations) add(id string) <-chan struct{} {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.waiting == nil {
-		c.waiting = map[string]chan bool{}
+		c.waiting = map[string]chan struct{}{}
 	}
-	c.waiting[id] = make(chan bool, 1)
+	c.waiting[id] = make(chan struct{})
 	return c.waiting[id]
 }
 
 // release ends the wait for a batch, and reports whether there was one.
-func (c *confirmations) release(id string, more bool) bool {
+func (c *confirmations) release(id string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	confirmed, found := c.waiting[id]
 	if found {
-		confirmed <- more
+		close(confirmed)
 		delete(c.waiting, id)
 	}
 	return found
@@ -66,7 +65,6 @@ func (c *confirmations) release(id string, more bool) bool {
 type confirmBatchIn struct {
 	groupRef
 	Batch string `param:"batch,required,private" help:"<ID> in the line that ended the batch"`
-	More  bool   `param:"more" help:"allow 16,000 records in the next batch instead of 1,000, which saves round trips"`
 }
 
 // errOtherNode has no status of 500 or more, which would make a load balancer take the node for broken.
@@ -74,7 +72,7 @@ var errOtherNode = &requestError{http.StatusMisdirectedRequest, stele.OutcomeRet
 	"this node awaits no confirmation of that batch; if a load balancer chose the node, bypass the load balancer"}
 
 func (s *Server) confirmBatch(_ context.Context, in confirmBatchIn) (none, error) {
-	if !s.unconfirmed.release(in.Batch, in.More) {
+	if !s.unconfirmed.release(in.Batch) {
 		return none{}, errOtherNode
 	}
 	return none{}, nil
