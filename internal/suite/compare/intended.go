@@ -42,6 +42,26 @@ var intended = []change{{
 	figures:  "(produce|reader)/during/p95-ms",
 	reason: "The leaders are even again soon after the restart of the past. Two of six partitions therefore have their leader beyond " +
 		"the cut link instead of one, so that more than 5% of the calls wait for it.",
+}, {
+	releases: []string{"7e73f899"},
+	scenario: "^seed (122|136): ",
+	figures:  "delete-topic/during/p95-ms",
+	reason:   "A deletion asks the members for their DeleteGrace, and waits 100 ms for one that does not respond.",
+}, {
+	releases: []string{"7e73f899"},
+	scenario: "^seed 130: ",
+	figures:  "lease/during/lost",
+	reason:   "The client wins the first race for the lease. On the release a member does, whose own stop is not counted as a loss.",
+}, {
+	releases: []string{"7e73f899"},
+	scenario: "^seed 95: ",
+	figures:  "cluster/after/success",
+	reason:   "The members' processes are back sooner, so they make more of the transactions that miss their deadline on both builds.",
+}, {
+	releases: []string{"7e73f899"},
+	scenario: "^seed (36|76|90|103): ",
+	figures:  "queue/after/median-ms|produce-rarely/before/success|reader/before/p95-ms|partitions_offline/during/listed",
+	reason:   "The faster start moves the load against the nodes' timers. With ten different pauses before the load, the builds are level.",
 }}
 
 // splitIntended separates the regressions from the figures that a listed change explains.

@@ -36,7 +36,7 @@ func counter(t *testing.T, text, name string) int {
 // Not parallel, because the containers reach their CPU limits only if two cores are otherwise idle.
 func TestSaturatedContainersAreNotKilled(t *testing.T) {
 	p := newProject(t)
-	p.set("cpus: 0.5")
+	p.set("cpus: 0.3")           // three of these must leave the callers enough of two cores to exhaust them
 	p.set("memswap_limit: 512m") // no swap
 	l := p.start()
 
