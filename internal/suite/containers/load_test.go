@@ -36,7 +36,9 @@ func counter(t *testing.T, text, name string) int {
 // Not parallel, because the containers reach their CPU limits only if two cores are otherwise idle.
 func TestSaturatedContainersAreNotKilled(t *testing.T) {
 	p := newProject(t)
-	p.set("cpus: 0.3")           // three of these must leave the callers enough of two cores to exhaust them
+
+	// With a higher limit, fast cores serve this load without reaching it.
+	p.set("cpus: 0.3")
 	p.set("memswap_limit: 512m") // no swap
 	l := p.start()
 
