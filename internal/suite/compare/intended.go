@@ -49,6 +49,12 @@ var intended = []change{{
 	reason:   "A deletion asks the members for their DeleteGrace, and waits 100 ms for one that does not respond.",
 }, {
 	releases: []string{"7e73f899"},
+	scenario: "^seed 134: ",
+	figures:  "delete-topic/during/p95-ms",
+	reason: "A restarted member's process opens at once, so it gets more deletions while catch-up saturates its disk. Those take " +
+		"as long on the release, and are as many if both processes open after six seconds.",
+}, {
+	releases: []string{"7e73f899"},
 	scenario: "^seed 130: ",
 	figures:  "lease/during/lost",
 	reason:   "The client wins the first race for the lease. On the release a member does, whose own stop is not counted as a loss.",
