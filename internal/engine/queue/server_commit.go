@@ -344,7 +344,6 @@ func (c *committer) choose(r *request) error {
 	}
 
 	if len(choices) > r.limit {
-		c.schedules[def.ID].KeepTurn(r.chosen[len(choices)-1].Offset)
 		c.paired.add(pairedLease{
 			queue:      def.ID,
 			generation: def.Generation,

@@ -13,10 +13,6 @@ type Schedule struct {
 	round   []storage.Offset // retries remaining in the current round
 	retried bool             // the last record taken was a retry
 
-	// The last record that was leased ahead, until it comes back; see KeepTurn.
-	ahead    storage.Offset
-	hasAhead bool
-
 	// The records taken for the next command.
 	taken map[storage.Offset]bool // retries
 	next  storage.Offset          // offset after the last new record taken
@@ -35,8 +31,6 @@ func (s *Schedule) Peek(q *Queue, start, end storage.Offset, n int) []Candidate 
 		return nil
 	}
 
-	s.restoreTurn(q, start)
-
 	first := max(q.next, start)
 	next := max(first, s.next)
 	end = first + min(end-first, storage.Offset(q.roomForNew()))
@@ -54,30 +48,6 @@ func (s *Schedule) Peek(q *Queue, start, end storage.Offset, n int) []Candidate 
 		}
 	}
 	return all
-}
-
-// KeepTurn notes that a new record is leased before its worker can start it. If it comes back unstarted, it is the
-// next candidate, so that later records do not overtake it. That holds only once, or it could keep all others waiting.
-func (s *Schedule) KeepTurn(offset storage.Offset) {
-	s.ahead = offset
-	s.hasAhead = true
-}
-
-// restoreTurn puts the record of KeepTurn first, if it has come back.
-func (s *Schedule) restoreTurn(q *Queue, start storage.Offset) {
-	if !s.hasAhead {
-		return
-	}
-	i := q.find(s.ahead)
-	if i < 0 || !q.records[i].deliverable(start) {
-		return
-	}
-
-	s.hasAhead = false
-	if q.records[i].attempts == 0 { // otherwise it has run, and is an ordinary retry
-		s.round = slices.Insert(s.round, 0, s.ahead)
-		s.retried = false
-	}
 }
 
 func (r *record) deliverable(start storage.Offset) bool {
