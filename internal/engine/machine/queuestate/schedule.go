@@ -31,6 +31,8 @@ func (s *Schedule) Peek(q *Queue, start, end storage.Offset, n int) []Candidate 
 		return nil
 	}
 
+	s.restoreTurn(q, start)
+
 	first := max(q.next, start)
 	next := max(first, s.next)
 	end = first + min(end-first, storage.Offset(q.roomForNew()))
@@ -48,6 +50,29 @@ func (s *Schedule) Peek(q *Queue, start, end storage.Offset, n int) []Candidate 
 		}
 	}
 	return all
+}
+
+// restoreTurn makes the next candidate the first of the newest records that were leased and came back unstarted.
+// They would otherwise wait among the retries, while new records overtake them.
+func (s *Schedule) restoreTurn(q *Queue, start storage.Offset) {
+	var first *record
+	for i := range slices.Backward(q.records) {
+		r := &q.records[i]
+
+		// Postponed records also return without attempts, and so many that the new ones would starve.
+		postponed := r.snoozed || r.body != ""
+		if !r.deliverable(start) || r.attempts > 0 || postponed || s.taken[r.offset] {
+			break
+		}
+		first = r
+	}
+	if first == nil {
+		return
+	}
+
+	s.round = slices.DeleteFunc(s.round, func(o storage.Offset) bool { return o == first.offset })
+	s.round = slices.Insert(s.round, 0, first.offset)
+	s.retried = false
 }
 
 func (r *record) deliverable(start storage.Offset) bool {
