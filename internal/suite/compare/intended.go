@@ -68,6 +68,11 @@ var intended = []change{{
 	scenario: "^seed (36|76|90|103): ",
 	figures:  "queue/after/median-ms|produce-rarely/before/success|reader/before/p95-ms|partitions_offline/during/listed",
 	reason:   "The faster start moves the load against the nodes' timers. With ten different pauses before the load, the builds are level.",
+}, {
+	releases: []string{"7e73f899"},
+	scenario: "^seed (33|90): ",
+	figures:  "(put|reader)/before/median-ms",
+	reason:   "The same, but for a median of seven seconds. Over twelve different pauses and warm-ups, the builds are level.",
 }}
 
 // splitIntended separates the regressions from the figures that a listed change explains.
