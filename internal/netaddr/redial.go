@@ -14,6 +14,17 @@ func WithRedial(ctx context.Context) context.Context {
 // WantsRedial reports whether ctx derives from a result of WithRedial.
 func WantsRedial(ctx context.Context) bool { return ctx.Value(redialKey{}) != nil }
 
+type singleUseKey struct{}
+
+// WithSingleUse is like WithRedial, and also ends the connection with the call, even if its dial was slow. That stops
+// a large response that the caller has abandoned.
+func WithSingleUse(ctx context.Context) context.Context {
+	return context.WithValue(WithRedial(ctx), singleUseKey{}, true)
+}
+
+// IsSingleUse reports whether ctx derives from a result of WithSingleUse.
+func IsSingleUse(ctx context.Context) bool { return ctx.Value(singleUseKey{}) != nil }
+
 type anyNameKey struct{}
 
 // WithAnyName is like WithRedial, and also lets the call reach a node other than the one expected at its address. That
