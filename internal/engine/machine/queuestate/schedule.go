@@ -13,6 +13,8 @@ type Schedule struct {
 	round   []storage.Offset // retries remaining in the current round
 	retried bool             // the last record taken was a retry
 
+	turnFrom storage.Offset // after the newest record that was taken as a retry; see restoreTurn
+
 	// The records taken for the next command.
 	taken map[storage.Offset]bool // retries
 	next  storage.Offset          // offset after the last new record taken
@@ -52,26 +54,33 @@ func (s *Schedule) Peek(q *Queue, start, end storage.Offset, n int) []Candidate 
 	return all
 }
 
-// restoreTurn makes the next candidate the first of the newest records that were leased and came back unstarted.
+// restoreTurn makes the newest records the next candidates, if they were leased as a pair and came back unstarted.
 // They would otherwise wait among the retries, while new records overtake them.
+//
+// A record gets its turn back only once. One that a stopping worker has interrupted looks the same, and may never finish.
 func (s *Schedule) restoreTurn(q *Queue, start storage.Offset) {
-	var first *record
-	for i := range slices.Backward(q.records) {
-		r := &q.records[i]
+	const pair = 2
 
+	returned := 0
+	for _, r := range slices.Backward(q.records) {
 		// Postponed records also return without attempts, and so many that the new ones would starve.
-		postponed := r.snoozed || r.body != ""
-		if !r.deliverable(start) || r.attempts > 0 || postponed || s.taken[r.offset] {
+		unstarted := r.attempts == 0 && !r.snoozed && r.body == ""
+		if !unstarted || !r.deliverable(start) || r.offset < s.turnFrom {
 			break
 		}
-		first = r
+
+		// More come from a worker that prefetches, or from many workers, which keep no order.
+		if returned++; returned > pair {
+			return
+		}
 	}
-	if first == nil {
+	if returned == 0 {
 		return
 	}
 
-	s.round = slices.DeleteFunc(s.round, func(o storage.Offset) bool { return o == first.offset })
-	s.round = slices.Insert(s.round, 0, first.offset)
+	first := q.records[len(q.records)-returned].offset
+	s.round = slices.DeleteFunc(s.round, func(o storage.Offset) bool { return o == first })
+	s.round = slices.Insert(s.round, 0, first)
 	s.retried = false
 }
 
@@ -124,6 +133,7 @@ func (s *Schedule) Take(candidates []Candidate) {
 		}
 		s.taken[c.Offset] = true
 		s.round = s.round[1:]
+		s.turnFrom = max(s.turnFrom, c.Offset+1)
 	}
 }
 

@@ -208,6 +208,32 @@ func TestReleasedRecordsKeepTheirTurn(t *testing.T) {
 	require.Equal(t, []storage.Offset{2, 3, 4, 0, 5, 1}, order)
 }
 
+// A job that outlasts each run of its worker is released too, and must not block the others.
+func TestAReleasedRecordKeepsItsTurnOnlyOnce(t *testing.T) {
+	p := newPartition(t, 10)
+	q := p.create("q")
+
+	var order []storage.Offset
+	for range 6 {
+		items := p.receive(q, 1)
+		order = append(order, items[0].Offset)
+		if items[0].Offset == 0 {
+			p.do(Op{Kind: Release, Queue: q.ID, Items: items})
+		} else {
+			p.do(Op{Kind: Ack, Queue: q.ID, Items: items})
+		}
+	}
+	require.Equal(t, []storage.Offset{0, 0, 1, 0, 2, 0}, order)
+}
+
+func TestMoreReleasedRecordsThanAPairAlternateWithNewOnes(t *testing.T) {
+	p := newPartition(t, 10)
+	q := p.create("q")
+	p.do(Op{Kind: Release, Queue: q.ID, Items: p.receive(q, 4)})
+
+	require.Equal(t, []storage.Offset{0, 4}, p.candidates(q, 2))
+}
+
 func TestPostponedRecordsDoNotKeepTheirTurn(t *testing.T) {
 	for name, postpone := range map[string]func(*record){
 		"snoozed":            func(r *record) { r.snoozed = true },
