@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -185,37 +184,6 @@ func TestAFailureCostsTheOtherJobOfThePairNothing(t *testing.T) {
 			require.Equal(f, append(slices.Repeat([]int{1}, 12), 2), j.attempts)
 		})
 	}
-}
-
-func TestAReturnedJobKeepsItsTurnBesideRetries(t *testing.T) {
-	const jobs = 1500
-	withNode(t, stele.TopicConfig{}, stele.QueueConfig{}, func(f *fixture, _ *topictest.Cluster) {
-		f.produce(0, numbered(0, jobs)...)
-
-		// Some first attempts fail, and others are slow. Either returns the second job of a pair.
-		random := rand.New(rand.NewPCG(1, 0))
-		var firstAttempts []stele.Offset
-		stop := f.work(1, func(_ context.Context, m stele.QueueMessage) error {
-			time.Sleep(5 * time.Millisecond)
-			if m.Attempt > 1 {
-				return nil
-			}
-
-			firstAttempts = append(firstAttempts, m.Offset)
-			switch random.IntN(25) {
-			case 0:
-				return errors.New("failure")
-			case 1:
-				time.Sleep(time.Second)
-			}
-			return nil
-		})
-		require.EqualValues(f, jobs, f.drained().Acked)
-		stop()
-
-		require.Len(f, firstAttempts, jobs)
-		require.True(f, slices.IsSorted(firstAttempts))
-	})
 }
 
 func TestStoppingReturnsTheJobAhead(t *testing.T) {

@@ -13,8 +13,6 @@ type Schedule struct {
 	round   []storage.Offset // retries remaining in the current round
 	retried bool             // the last record taken was a retry
 
-	turnFrom storage.Offset // after the newest record that was taken as a retry; see restoreTurn
-
 	// The records taken for the next command.
 	taken map[storage.Offset]bool // retries
 	next  storage.Offset          // offset after the last new record taken
@@ -33,8 +31,6 @@ func (s *Schedule) Peek(q *Queue, start, end storage.Offset, n int) []Candidate 
 		return nil
 	}
 
-	s.restoreTurn(q, start)
-
 	first := max(q.next, start)
 	next := max(first, s.next)
 	end = first + min(end-first, storage.Offset(q.roomForNew()))
@@ -52,36 +48,6 @@ func (s *Schedule) Peek(q *Queue, start, end storage.Offset, n int) []Candidate 
 		}
 	}
 	return all
-}
-
-// restoreTurn makes the newest records the next candidates, if they were leased as a pair and came back unstarted.
-// They would otherwise wait among the retries, while new records overtake them.
-//
-// A record gets its turn back only once. One that a stopping worker has interrupted looks the same, and may never finish.
-func (s *Schedule) restoreTurn(q *Queue, start storage.Offset) {
-	const pair = 2
-
-	returned := 0
-	for _, r := range slices.Backward(q.records) {
-		// Postponed records also return without attempts, and so many that the new ones would starve.
-		unstarted := r.attempts == 0 && !r.snoozed && r.body == ""
-		if !unstarted || !r.deliverable(start) || r.offset < s.turnFrom {
-			break
-		}
-
-		// More come from a worker that prefetches, or from many workers, which keep no order.
-		if returned++; returned > pair {
-			return
-		}
-	}
-	if returned == 0 {
-		return
-	}
-
-	first := q.records[len(q.records)-returned].offset
-	s.round = slices.DeleteFunc(s.round, func(o storage.Offset) bool { return o == first })
-	s.round = slices.Insert(s.round, 0, first)
-	s.retried = false
 }
 
 func (r *record) deliverable(start storage.Offset) bool {
@@ -133,7 +99,6 @@ func (s *Schedule) Take(candidates []Candidate) {
 		}
 		s.taken[c.Offset] = true
 		s.round = s.round[1:]
-		s.turnFrom = max(s.turnFrom, c.Offset+1)
 	}
 }
 

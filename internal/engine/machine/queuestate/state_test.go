@@ -191,66 +191,6 @@ func TestNoRecordStarves(t *testing.T) {
 	}
 }
 
-func TestReleasedRecordsKeepTheirTurn(t *testing.T) {
-	p := newPartition(t, 10)
-	q := p.create("q")
-	items := p.receive(q, 4)
-	p.do(Op{Kind: Nack, Queue: q.ID, Items: items[:2]})
-	p.do(Op{Kind: Release, Queue: q.ID, Items: items[2:]})
-
-	p.schedule = Schedule{} // as on a new leader
-	var order []storage.Offset
-	for range 6 {
-		items := p.receive(q, 1)
-		order = append(order, items[0].Offset)
-		p.do(Op{Kind: Ack, Queue: q.ID, Items: items})
-	}
-	require.Equal(t, []storage.Offset{2, 3, 4, 0, 5, 1}, order)
-}
-
-// A job that outlasts each run of its worker is released too, and must not block the others.
-func TestAReleasedRecordKeepsItsTurnOnlyOnce(t *testing.T) {
-	p := newPartition(t, 10)
-	q := p.create("q")
-
-	var order []storage.Offset
-	for range 6 {
-		items := p.receive(q, 1)
-		order = append(order, items[0].Offset)
-		if items[0].Offset == 0 {
-			p.do(Op{Kind: Release, Queue: q.ID, Items: items})
-		} else {
-			p.do(Op{Kind: Ack, Queue: q.ID, Items: items})
-		}
-	}
-	require.Equal(t, []storage.Offset{0, 0, 1, 0, 2, 0}, order)
-}
-
-func TestMoreReleasedRecordsThanAPairAlternateWithNewOnes(t *testing.T) {
-	p := newPartition(t, 10)
-	q := p.create("q")
-	p.do(Op{Kind: Release, Queue: q.ID, Items: p.receive(q, 4)})
-
-	require.Equal(t, []storage.Offset{0, 4}, p.candidates(q, 2))
-}
-
-func TestPostponedRecordsDoNotKeepTheirTurn(t *testing.T) {
-	for name, postpone := range map[string]func(*record){
-		"snoozed":            func(r *record) { r.snoozed = true },
-		"returned from disk": func(r *record) { r.body = "body" },
-	} {
-		t.Run(name, func(t *testing.T) {
-			p := newPartition(t, 10)
-			q := p.create("q")
-			p.do(Op{Kind: Release, Queue: q.ID, Items: p.receive(q, 2)})
-			postpone(&q.records[0])
-			postpone(&q.records[1])
-
-			require.Equal(t, []storage.Offset{0, 2}, p.candidates(q, 2))
-		})
-	}
-}
-
 func TestCatalogSync(t *testing.T) {
 	home, other := newPartition(t, 10), newPartition(t, 10)
 	current := func() Op { return Op{Kind: Sync, Token: home.Revision, Definitions: home.Catalog(1)} }
