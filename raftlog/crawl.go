@@ -30,6 +30,9 @@ const (
 	fastSample = 250 * time.Millisecond
 	// recoveredSample is well below slowSample, so that leadership does not return to a link that is merely idle.
 	recoveredSample = slowSample / 3
+
+	// smallSampleBytes is the size of a follower's first probe, which a link of 32 kbit/s must bear beside its heartbeats.
+	smallSampleBytes = 512
 )
 
 // lateCommits is the current series of ticks in which a group that this node leads had a late commit.
@@ -138,7 +141,11 @@ func (l *loop) noteLate(g *Group, m *pb.Message) {
 func (l *loop) linksAreFast(g *Group) bool {
 	core := g.loop.core
 	follows := func(r ReplicaID) bool { return r != core.status.Leader && r != g.replica }
-	l.sampleLinks(g, follows)
+
+	// A full probe would block a very thin link for seconds. It cannot be fast unless a small probe is.
+	l.sendSamples(g, l.smallSpeeds, smallSampleBytes, follows)
+	l.sampleLinks(g, func(r ReplicaID) bool { return follows(r) && l.smallSpeeds[g.node(r)].within(fastSample) })
+
 	return core.quorum(func(r ReplicaID) bool { return follows(r) && l.speeds[g.node(r)].within(fastSample) })
 }
 

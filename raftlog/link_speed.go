@@ -15,7 +15,8 @@ const (
 
 // A speedSample is the last measurement of the link to a node.
 type speedSample struct {
-	tick         int // of the last probe, which its acknowledgement repeats
+	id           Index // of the last probe, which its acknowledgement repeats
+	tick         int   // of the last probe
 	sentAt       time.Time
 	took         time.Duration // the round trip of the last probe that was acknowledged, or 0
 	acknowledged bool          // any probe is
@@ -33,38 +34,48 @@ func (s speedSample) atLeast() time.Duration {
 // within reports whether a probe is known to take at most d.
 func (s speedSample) within(d time.Duration) bool { return s.acknowledged && s.atLeast() <= d }
 
-// sampleLinks sends a timed probe to the wanted voters of g. All groups share one per node and stall period.
+// linkSamples has the last probe of one size to each node.
+type linkSamples map[NodeID]speedSample
+
+// sampleLinks sends a timed probe of sampleBytes to the wanted voters of g.
 func (l *loop) sampleLinks(g *Group, wanted func(ReplicaID) bool) {
+	l.sendSamples(g, l.speeds, sampleBytes, wanted)
+}
+
+// sendSamples sends a timed probe of size bytes to the wanted voters of g. All groups share one per node and stall period.
+func (l *loop) sendSamples(g *Group, samples linkSamples, size int, wanted func(ReplicaID) bool) {
 	period := l.h.cfg.stallPeriod()
-	for node, s := range l.speeds {
+	for node, s := range samples {
 		if l.ticks-s.tick > 2*period {
-			delete(l.speeds, node)
+			delete(samples, node)
 		}
 	}
 
 	core := g.loop.core
 	for _, p := range *g.peers.Load() {
-		s, sampled := l.speeds[p.node]
+		s, sampled := samples[p.node]
 		recent := sampled && l.ticks-s.tick < period
 		if recent || !votes(core.conf, p.replica) || !wanted(p.replica) {
 			continue
 		}
 
+		l.lastSample++
+		s.id = l.lastSample
 		s.tick = l.ticks
 		s.sentAt = time.Now()
 		s.open = true
-		l.speeds[p.node] = s
-		l.sendProbe(g, p.replica, Index(s.tick), sampleBytes)
+		samples[p.node] = s
+		l.sendProbe(g, p.replica, s.id, size)
 	}
 }
 
-// noteSample records the acknowledgement of the timed probe that was sent to node at tick.
-func (l *loop) noteSample(node NodeID, tick int) {
-	if s, ok := l.speeds[node]; ok && s.tick == tick {
+// acknowledge records that a probe has reached node, unless it is not the last of these samples.
+func (samples linkSamples) acknowledge(node NodeID, id Index) {
+	if s, ok := samples[node]; ok && s.id == id {
 		s.took = time.Since(s.sentAt)
 		s.acknowledged = true
 		s.open = false
-		l.speeds[node] = s
+		samples[node] = s
 	}
 }
 

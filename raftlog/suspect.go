@@ -132,7 +132,8 @@ func (l *loop) probeNotice(n inboundNotice) {
 	case n.kind == noticeProbe:
 		l.out.notify(n.node, notice{kind: noticeProbed, group: g.id, from: g.replica, to: n.from, start: n.start})
 	case n.start != 0: // too small to end a suspicion
-		l.noteSample(n.node, int(n.start))
+		l.speeds.acknowledge(n.node, n.start)
+		l.smallSpeeds.acknowledge(n.node, n.start)
 	case g == s.group && votes(g.loop.core.conf, n.from) && !slices.Contains(s.reached, n.from):
 		s.reached = append(s.reached, n.from)
 	}

@@ -137,3 +137,30 @@ func TestALeaderStaysUnlessItsOwnLinkHoldsUpTheWrites(t *testing.T) {
 		})
 	}
 }
+
+// Late commits make the followers time the link between them. A full probe would hold up their heartbeats for seconds.
+func TestFollowersSendNoFullProbeOverAVeryThinLink(t *testing.T) {
+	longtest.SkipSlow(t)
+	onCluster(t, client, func(c *cluster) {
+		c.findLeader()
+		leader := c.Leader(orders, 0)
+		for i := range c.Len() {
+			c.network.SetLink(c.nameOf(i), pipenet.Link{Delay: 50 * time.Millisecond, BitsPerSecond: 48_000, PacketBytes: 500})
+		}
+
+		trafficOfFollowers := func() int64 {
+			before := c.network.PathTraffic(c.nameOf(leader+1), c.nameOf(leader+2))
+			time.Sleep(30 * time.Second)
+			return c.network.PathTraffic(c.nameOf(leader+1), c.nameOf(leader+2)) - before
+		}
+		idle := trafficOfFollowers()
+
+		// Each record takes more than half a second to commit.
+		writes := c.startWrites(c.Node(leader), 1, 1200)
+		defer writes.stop()
+
+		const fullProbe = 32 << 10
+		assert.Less(c, trafficOfFollowers()-idle, int64(fullProbe/2))
+		assert.Equal(c, 100, writes.take())
+	})
+}
