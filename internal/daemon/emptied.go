@@ -66,7 +66,8 @@ func (d *Daemon) checkNotEmptied(ctx context.Context) error {
 
 	histories, err := archive.Histories(ctx, d.flags.Archive.Store)
 	if err != nil {
-		return fmt.Errorf("the cluster is empty, and cannot see whether -archive has its data: %w", err)
+		return fmt.Errorf("the cluster is empty, and cannot see whether -archive has its data: %w; "+
+			"make that location readable, or give -archive another location", err)
 	}
 	name := d.Node.Internals().Status().Cluster
 	i := slices.IndexFunc(histories, func(h archive.History) bool {

@@ -22,15 +22,18 @@ func (n *Flags) checkUnusedCredentials() error {
 		lookup = os.LookupEnv
 	}
 
+	// A node that alone starts to use a secret or TLS cannot connect to the others.
+	const onAll = " to all nodes in one restart, because they connect only if they agree"
+
 	for _, v := range []struct {
-		name, flag string
-		used       bool
+		name, remedy string
+		used         bool
 	}{
-		{"STELE_SECRET", "-secret-file", hasSecret},
-		{"STELE_SECRET_FILE", "-secret-file", hasSecret},
-		{"STELE_KEYRING_FILE", "-keyring-file", hasSecret},
-		{"STELE_CERT_DIR", "-cert-dir", hasTLS},
-		{"STELE_TLS_CERT", "-tls-cert", hasTLS},
+		{"STELE_SECRET", "-secret-file" + onAll, hasSecret},
+		{"STELE_SECRET_FILE", "-secret-file" + onAll, hasSecret},
+		{"STELE_KEYRING_FILE", "-keyring-file" + onAll, hasSecret},
+		{"STELE_CERT_DIR", "-cert-dir" + onAll, hasTLS},
+		{"STELE_TLS_CERT", "-tls-cert" + onAll, hasTLS},
 		{"STELE_TLS_CLIENT_CA", "-tls-client-ca", hasClientCA},
 		{"STELE_HTTP_CERT", "-http-cert", n.TLS != nil},
 		{"STELE_TOKEN", "-api-token-file", hasToken},
@@ -39,7 +42,7 @@ func (n *Flags) checkUnusedCredentials() error {
 	} {
 		if value, set := lookup(v.name); set && value != "" && !v.used {
 			return cmdline.Usagef("%s is set, but this node does not use it, and would run without that protection: "+
-				"give %s, or unset the variable", v.name, v.flag)
+				"unset the variable, or give %s", v.name, v.remedy)
 		}
 	}
 	return nil

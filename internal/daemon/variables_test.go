@@ -31,6 +31,14 @@ func TestACredentialThatIsSetButUnusedStopsTheStart(t *testing.T) {
 	}
 }
 
+func TestTheAdviceForAnUnusedCredentialDoesNotSplitTheCluster(t *testing.T) {
+	t.Setenv("STELE_TOKEN", "token-0123456789")
+	require.NotContains(t, parse(new(Flags)).Error(), "all nodes", "a token concerns only this node")
+
+	t.Setenv("STELE_SECRET", "secret-0123456789")
+	require.ErrorContains(t, parse(new(Flags)), "unset the variable, or give -secret-file to all nodes in one restart")
+}
+
 func TestACredentialOfTheSameKindCountsAsItsUse(t *testing.T) {
 	const secret = "secret-0123456789"
 	file := write(t, filepath.Join(t.TempDir(), "secret"), secret)

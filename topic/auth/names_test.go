@@ -241,7 +241,8 @@ func TestAUserWithoutARuleIsRefusedAtOnce(t *testing.T) {
 		began := time.Now()
 		_, err := stele.Connect(c.Ctx, cfg)
 		require.ErrorAs(c, err, new(*stele.DeniedError))
-		require.ErrorContains(c, err, `user "worker", reason "the cluster's access rules have no line for this user, or lock it out"`)
+		require.ErrorContains(c, err, `user "worker", reason "the cluster's access rules have no line for this user, or lock it out;`)
+		require.ErrorContains(c, err, "give it a rule such as `USER * describe`")
 		require.Equal(c, stele.OutcomeRefused, stele.OutcomeOf(err))
 		require.Less(c, time.Since(began), 500*time.Millisecond)
 
