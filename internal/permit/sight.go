@@ -191,7 +191,8 @@ func (g *Gate) admitSight(ctx context.Context, n *Needs) error {
 // DenyWithoutRule is Deny for a user with SeesNothing.
 func (g *Gate) DenyWithoutRule(user string) error {
 	return g.Deny(auth.Access{User: user, Via: auth.Client},
-		"the cluster's access rules have no line for this user, or lock it out; to admit it, give it a rule such as `USER * describe`")
+		"the cluster's access rules have no line for this user, or lock it out; "+
+			"to admit it, give it a rule such as `USER * describe`, and remove any rule that gives it none")
 }
 
 func describeCluster(user string) auth.Access {

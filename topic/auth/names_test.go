@@ -242,7 +242,7 @@ func TestAUserWithoutARuleIsRefusedAtOnce(t *testing.T) {
 		_, err := stele.Connect(c.Ctx, cfg)
 		require.ErrorAs(c, err, new(*stele.DeniedError))
 		require.ErrorContains(c, err, `user "worker", reason "the cluster's access rules have no line for this user, or lock it out;`)
-		require.ErrorContains(c, err, "give it a rule such as `USER * describe`")
+		require.ErrorContains(c, err, "give it a rule such as `USER * describe`, and remove any rule that gives it none")
 		require.Equal(c, stele.OutcomeRefused, stele.OutcomeOf(err))
 		require.Less(c, time.Since(began), 500*time.Millisecond)
 
