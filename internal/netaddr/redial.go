@@ -16,10 +16,10 @@ func WantsRedial(ctx context.Context) bool { return ctx.Value(redialKey{}) != ni
 
 type singleUseKey struct{}
 
-// WithSingleUse is like WithRedial, and also ends the connection with the call, even if its dial was slow. That stops
-// a large response that the caller has abandoned.
+// WithSingleUse makes a call that wants a redial do without the connection that the transport keeps after a slow dial.
+// The call may then reach another node. Its connection ends with it, and so does a response that the caller has abandoned.
 func WithSingleUse(ctx context.Context) context.Context {
-	return context.WithValue(WithRedial(ctx), singleUseKey{}, true)
+	return context.WithValue(ctx, singleUseKey{}, true)
 }
 
 // IsSingleUse reports whether ctx derives from a result of WithSingleUse.
