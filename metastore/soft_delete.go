@@ -331,7 +331,7 @@ type TopicRetiredError struct {
 
 func (e *TopicRetiredError) Error() string {
 	return fmt.Sprintf("metastore: the topic %q was deleted at %s and keeps its name until %s: "+
-		"until then it can be undeleted, or deleted permanently with WithGrace(0) or `stele delete -grace 0`",
+		"until then it can be undeleted, or deleted permanently with WithGrace(0) or `stele delete -topic %[1]s -grace 0`",
 		e.Name, e.At.Time().UTC().Format(time.RFC3339), e.Until.Time().UTC().Format(time.RFC3339))
 }
 
