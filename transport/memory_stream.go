@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -370,6 +371,7 @@ func (m *Memory) connect(ctx context.Context, me *self, dst *Memory, method stri
 	}
 	m.net.mu.Unlock()
 
+	// Either side may be closing. If it is the peer, nothing has ended on this side.
 	for _, side := range []*Memory{m, dst} {
 		side.mu.Lock()
 		side.mu.conns[c] = struct{}{}
@@ -377,7 +379,7 @@ func (m *Memory) connect(ctx context.Context, me *self, dst *Memory, method stri
 		side.mu.Unlock()
 		if closed {
 			c.sever(ErrInterrupted)
-			return nil, m.ended(ctx)
+			return nil, cmp.Or(m.ended(ctx), ErrUnreachable)
 		}
 	}
 
@@ -385,7 +387,7 @@ func (m *Memory) connect(ctx context.Context, me *self, dst *Memory, method stri
 	srv.closed, srv.close = context.WithCancel(context.Background())
 	if !dst.spawn(func(h guarded) { dst.serveStream(h, peer, method, srv) }) {
 		c.sever(ErrInterrupted)
-		return nil, m.ended(ctx)
+		return nil, cmp.Or(m.ended(ctx), ErrUnreachable)
 	}
 
 	stop := context.AfterFunc(ctx, func() { c.sever(fmt.Errorf("%w: %w", ErrInterrupted, ctx.Err())) })
