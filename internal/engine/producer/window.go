@@ -71,6 +71,7 @@ type flight struct {
 	passed bool // it counts in window.passing
 	sent   time.Time
 	moved  time.Time     // of its latest progress on a slow link, or zero; owned by its attempt
+	queued bool          // it has waited in a deep queue of the node's own link; owned by its attempt
 	place  *list.Element // nil once it no longer counts
 }
 
