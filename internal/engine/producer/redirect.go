@@ -4,6 +4,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 )
@@ -12,41 +13,39 @@ import (
 // silent. If the upload ends in a redirect, calls to the leader therefore fail unsent, until the next probe has passed. To
 // go on to the next replica would upload the batch to the same follower, and silence the leader again.
 
-// A redirect is the leader that a follower has named after such an upload.
+// A redirect is the leader that a follower has named after such an upload. The zero value stands for none.
 type redirect struct {
 	leader storage.NodeID
 	until  time.Time // when to stop waiting for it
 }
 
-// redirectOf returns the redirect in the result of an attempt, if its flight has filled a deep queue.
-func redirectOf(f *flight, err error, until time.Time) (redirect, bool) {
+// redirectOf returns the redirect in the error of an attempt, if its flight has waited in a deep queue.
+func redirectOf(f *flight, err error, until time.Time) redirect {
 	says, ok := errors.AsType[*raftlog.NotLeaderError](err)
-	if !ok || says.Node == 0 || !f.queued {
-		return redirect{}, false
+	if !ok || !f.queued {
+		return redirect{}
 	}
-	return redirect{leader: says.Node, until: until}, true
+	return redirect{leader: says.Node, until: until}
 }
 
 // holds reports whether the next attempt should go to node again, although this one has failed there with err.
 func (r redirect) holds(node storage.NodeID, err error, now time.Time) bool {
-	if node != r.leader || !now.Before(r.until) {
-		return false
-	}
-
-	_, denies := errors.AsType[*raftlog.NotLeaderError](err)
-	return err != nil && !denies && raftlog.OutcomeOf(err) == raftlog.OutcomeRetry
+	return node == r.leader && now.Before(r.until) && errors.Is(err, backoff.ErrSilent)
 }
 
-// route tells the router about the result of an attempt at node, unless the queue waits for that node.
-func (q *queue) route(node storage.NodeID, f *flight, err error) {
+// awaitsLeader notes the result of an attempt at node. It reports whether the queue stays with that node despite err.
+func (q *queue) awaitsLeader(node storage.NodeID, f *flight, err error) bool {
 	now := time.Now()
-	if r := q.redirect.Load(); r != nil && r.holds(node, err, now) {
-		return
+	q.mu.Lock()
+	defer q.mu.Unlock()
+
+	if q.mu.redirect.holds(node, err, now) {
+		// Longer pauses would delay the other replicas afterwards, in case the leader has really failed.
+		q.mu.pause = backoff.Request{}
+		return true
 	}
 
-	// The other half of CallTimeout is left for the other replicas, in case the leader has really failed.
-	if r, ok := redirectOf(f, err, now.Add(q.p.env.CallTimeout/2)); ok {
-		q.redirect.Store(&r)
-	}
-	q.p.env.Router.Observe(q.Address, q.place, node, err)
+	// FirstAttempt is enough for a round of probes. Half of a short CallTimeout is left for the other replicas.
+	q.mu.redirect = redirectOf(f, err, now.Add(min(FirstAttempt, q.p.env.CallTimeout/2)))
+	return false
 }
