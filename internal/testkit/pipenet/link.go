@@ -25,8 +25,9 @@ type Link struct {
 	Queue time.Duration
 	// LoseEvery, if not 0, loses one packet in so many. It is sent again, and holds up its connection until then.
 	LoseEvery int
-	// LossPause is how much longer a lost packet holds up its connection. With real TCP it passes the queue again, and
-	// may be lost again, so the pause is once or twice Queue. The packets behind it then arrive at once.
+	// LossPause is how much longer a lost packet holds up its connection while Queue is full. With real TCP it passes the
+	// queue again, and may be lost again, so the pause is once or twice Queue. The packets behind it then arrive at once.
+	// The pause shrinks with the packets in the queue, so there is next to none in the idle direction of a transfer.
 	LossPause time.Duration
 	// BlackHole discards all packets without notice. A connection that has lost one carries nothing more that way.
 	BlackHole bool
@@ -127,9 +128,6 @@ func (d *direction) carry(bytes int) transit {
 		lost:    d.link.LoseEvery > 0 && d.packets%d.link.LoseEvery == 0,
 		dropped: d.link.BlackHole,
 	}
-	if t.lost {
-		t.pause = d.link.LossPause
-	}
 	if d.link.BitsPerSecond == 0 {
 		return t
 	}
@@ -141,6 +139,11 @@ func (d *direction) carry(bytes int) transit {
 	t.wait = max(d.free.Sub(now), 0) + time.Duration(8*bytes)*time.Second/time.Duration(d.link.BitsPerSecond)
 	t.blocked = max(t.wait-d.link.Queue, 0)
 	d.free = now.Add(t.wait)
+
+	if t.lost && d.link.Queue > 0 {
+		filled := float64(t.wait-t.blocked) / float64(d.link.Queue)
+		t.pause = time.Duration(filled * float64(d.link.LossPause))
+	}
 	return t
 }
 
