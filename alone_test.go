@@ -27,14 +27,20 @@ func TestANodeWithoutItsPeersFoundsNoCluster(t *testing.T) {
 			"an empty Join":       {Join: strings.Fields("")},
 			"empty first members": {InitialMembers: []stele.Peer{}},
 		} {
+			advice := "list only this node in InitialMembers"
+			if cfg.Listener == nil {
+				advice = "it is enough to leave Join and InitialMembers nil"
+			}
+
 			cfg.FS = simfs.New(1)
 			for range 2 { // the first attempt leaves a directory
 				err := tryOpen(t, cfg)
 				require.ErrorAs(t, err, new(*stele.ConfigError), name)
-				require.ErrorContains(t, err, "list only this node in InitialMembers", name)
+				require.ErrorContains(t, err, advice, name)
 			}
 		}
 
+		require.NoError(t, tryOpen(t, stele.Config{}), "both lists are nil")
 		require.NoError(t, tryOpen(t, stele.Config{Name: "till-7"}), "no other node can reach it")
 		require.NoError(t, tryOpen(t, networked(stele.Config{Name: "node-1"})))
 		require.NoError(t, tryOpen(t, networked(stele.Config{Cluster: "centre"})), "as the centre of a mirror")
