@@ -12,8 +12,9 @@ import (
 
 // A report is the result of one run of package service.
 type report struct {
-	Scenario string
-	Figures  map[string]float64 // by feature/phase/measure
+	Scenario  string
+	Supported bool               // its disks and links are within the supported conditions of docs/guarantees.md
+	Figures   map[string]float64 // by feature/phase/measure
 }
 
 // A build is a test binary of package service.

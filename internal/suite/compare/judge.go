@@ -16,6 +16,7 @@ type tolerance struct {
 	absolute float64
 	relative float64 // to the release's figure
 	isCost   bool    // it may rise when more calls succeed
+	isSafety bool    // it is also judged outside the supported conditions
 }
 
 // tolerances lists the measures that are judged. A lower value is better, except for success.
@@ -24,7 +25,9 @@ var tolerances = map[string]tolerance{
 	"median-ms":     {absolute: 5, relative: 0.3, isCost: true},
 	"p95-ms":        {absolute: 50, relative: 1, isCost: true},
 	"dead-letters":  {absolute: 1, relative: 0.5},
-	"repeats":       {absolute: 5, relative: 0.5},
+	"repeats":       {absolute: 5, relative: 0.5, isSafety: true},
+	"missing":       {isSafety: true},
+	"stuck":         {isSafety: true},
 	"errors":        {absolute: 1, relative: 0.5},
 	"lost":          {},
 	"listed":        {},
@@ -66,6 +69,12 @@ func worse(release, tree runs) (names []string) {
 
 	slices.Sort(names)
 	return names
+}
+
+// promised returns the figures that count in a scenario. Outside the supported conditions no time or rate is
+// promised, and the other measures follow from those: a late call fails, and a late job becomes a dead letter.
+func promised(names []string, supported bool) []string {
+	return slices.DeleteFunc(names, func(name string) bool { return !supported && !tolerances[path.Base(name)].isSafety })
 }
 
 // splitUnconfirmed separates the suspect figures that new runs confirm from those that they do not.

@@ -6,6 +6,8 @@
 // builds. The figure counts as a regression only if, after five runs of each, the tree's best run is
 // still clearly worse than the release's worst, and if new runs of both builds confirm that. Changes that are
 // intended are listed in intended.go.
+//
+// Outside the supported conditions, only records that are missing or repeated and calls that are stuck count.
 package main
 
 import (
@@ -144,8 +146,13 @@ func (c comparison) try(seed uint64, verbose bool) (text string, result verdict)
 		}
 
 		scenario = r.Scenario
+		if !r.Supported {
+			scenario += "; speed is not judged"
+		}
 		*results = append(*results, r.Figures)
-		regressions, excused = splitIntended(intended, c.name, fmt.Sprintf("seed %d: %s", seed, scenario), worse(release, tree))
+
+		suspects := promised(worse(release, tree), r.Supported)
+		regressions, excused = splitIntended(intended, c.name, fmt.Sprintf("seed %d: %s", seed, scenario), suspects)
 
 		// Two or three values are easily all worse by chance.
 		if someRunLacks(slices.Concat(release, tree), regressions) {

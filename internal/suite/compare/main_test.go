@@ -12,16 +12,16 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// keptBuild returns a build that has a report of seed 1 for each value, and that fails any further run.
-func keptBuild(t *testing.T, role string, values []float64) build {
+// keptBuild returns a build that has a report of seed 1 for each run, and that fails any further run.
+func keptBuild(t *testing.T, role string, supported bool, kept runs) build {
 	b := build{
 		role:   role,
 		dir:    t.TempDir(),
 		prefix: role,
 	}
 
-	for i, figures := range each(queueSuccess, values...) {
-		text, err := json.Marshal(report{Figures: figures})
+	for i, figures := range kept {
+		text, err := json.Marshal(report{Supported: supported, Figures: figures})
 		require.NoError(t, err)
 		require.NoError(t, os.WriteFile(filepath.Join(b.dir, fmt.Sprintf("%s-1-%d.json", role, i+1)), text, 0o600))
 	}
@@ -48,12 +48,32 @@ func TestASeedFailsOnlyIfNewRunsConfirmTheFirst(t *testing.T) {
 		{"a new run of the release does not finish", good(6), bad(20), seedFailed, "the release did not finish"},
 	} {
 		c := comparison{
-			release: keptBuild(t, "release", test.release),
-			tree:    keptBuild(t, "tree", test.tree),
+			release: keptBuild(t, "release", true, each(queueSuccess, test.release...)),
+			tree:    keptBuild(t, "tree", true, each(queueSuccess, test.tree...)),
 		}
 
 		text, result := c.try(1, false)
 		assert.Equal(t, test.want, result, test.name)
 		assert.Contains(t, text, test.says, test.name)
+	}
+}
+
+func TestOnlySafetyIsJudgedOutsideTheSupportedConditions(t *testing.T) {
+	for name, outside := range map[string]verdict{
+		"put/after/p95-ms":          seedPassed,
+		"queue/during/dead-letters": seedPassed,
+		"queue/during/repeats":      seedFailed,
+		"reader/end/missing":        seedFailed,
+		"put/end/stuck":             seedFailed,
+	} {
+		for supported, want := range map[bool]verdict{true: seedFailed, false: outside} {
+			c := comparison{
+				release: keptBuild(t, "release", supported, slices.Repeat(each(name, 0), 20)),
+				tree:    keptBuild(t, "tree", supported, slices.Repeat(each(name, 100), 20)),
+			}
+
+			text, result := c.try(1, false)
+			assert.Equal(t, want, result, text)
+		}
 	}
 }

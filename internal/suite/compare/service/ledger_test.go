@@ -33,6 +33,7 @@ type request struct {
 	phase     phase
 	began     time.Time
 	succeeded time.Time // zero if it has failed or not ended
+	ended     bool
 }
 
 // A delivery takes the record of a request to a reader, a consumer or a worker.
@@ -52,6 +53,7 @@ type ledger struct {
 	requests     []request // by ID
 	lastAttempts map[delivery]phase
 	handled      map[delivery]time.Time // when a handler first succeeded
+	dead         map[int]bool           // the IDs of the dead letters
 	counts       map[figure]float64
 }
 
@@ -78,9 +80,12 @@ func (l *ledger) call(feature string, serve func(id int) error) {
 	})
 	l.mu.Unlock()
 
-	if serve(id) == nil {
-		l.mu.Lock()
-		defer l.mu.Unlock()
+	err := serve(id)
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.requests[id].ended = true
+	if err == nil {
 		l.requests[id].succeeded = time.Now()
 	}
 }
@@ -108,6 +113,8 @@ func (l *ledger) deliver(d delivery, handle func() error) error {
 func (l *ledger) deadLetter(id int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
+	l.dead[id] = true
 
 	d := delivery{"group", anyMachine, id}
 	if l.requests[id].feature == "enqueue" {
@@ -178,6 +185,31 @@ func (l *ledger) figures(s scenario) map[string]float64 {
 		}
 	}
 	return report
+}
+
+// unsettled counts the calls that have not ended, and the acknowledged records that have reached neither their
+// handler nor the dead letters. Its names are those of figures.
+func (l *ledger) unsettled(s scenario) map[string]float64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	counts := map[string]float64{}
+	for id, r := range l.requests {
+		if !r.ended {
+			counts[r.feature+"/end/stuck"]++
+		}
+		if r.succeeded.IsZero() {
+			continue
+		}
+
+		for _, d := range s.deliveriesOf(r.feature, id) {
+			isLetter := d.machine == anyMachine && l.dead[id]
+			if l.handled[d].IsZero() && !isLetter {
+				counts[d.feature+"/end/missing"]++
+			}
+		}
+	}
+	return counts
 }
 
 // deliveriesOf returns the deliveries that must follow a successful request.

@@ -23,9 +23,10 @@ type scenario struct {
 
 	syncTime     time.Duration // the median
 	syncSpread   float64       // the standard deviation of its logarithm
+	slowDisks    bool          // the load keeps the disks busy, which takes disks far below supportedDisk
 	memberDelay  time.Duration // of each link, one way
 	clientDelay  time.Duration
-	thinClients  bool // the clients' links are as busy as the disks
+	thinClients  bool // the load keeps the clients' links busy
 	ownTransport bool // the nodes use a host's transport, which delivers all responses in order
 
 	archive        bool          // the members archive, and run and stop as those of package service do
@@ -57,6 +58,7 @@ func draw(seed uint64) scenario {
 	s := scenario{
 		seed:            seed,
 		aged:            seed%2 == 0,
+		slowDisks:       seed%3 == 0,
 		members:         oneOf(random, 3, 3, 3, 4, 5, 5),
 		syncTime:        oneOf(random, 1*ms, 4*ms, 10*ms, 10*ms, 30*ms, 80*ms),
 		syncSpread:      oneOf(random, 0.1, 0.4, 0.7),
@@ -157,6 +159,24 @@ func (s scenario) bandwidth() (bytes float64) {
 	return max(bytes/s.load, 30_000, 1000*float64(s.declared))
 }
 
+// supportedDisk is the lowest rate of a disk, in bytes per second, at which docs/guarantees.md promises any speed.
+const supportedDisk = 10_000_000
+
+// diskRate returns the bytes per second that each disk syncs.
+func (s scenario) diskRate() float64 {
+	if s.slowDisks {
+		return s.bandwidth()
+	}
+	return max(s.bandwidth(), supportedDisk)
+}
+
+// isSupported reports whether the members' disks and links are within the supported conditions.
+// Their links are fast and short, unless one crawls.
+func (s scenario) isSupported() bool {
+	crawls := slices.ContainsFunc(s.events, func(e event) bool { return e.kind == crawl })
+	return s.diskRate() >= supportedDisk && !crawls
+}
+
 // usualLatency estimates the time of one write on a quorum. A write waits for half of the sync in progress,
 // and then for its own. A busy disk makes each sync longer.
 func (s scenario) usualLatency() time.Duration {
@@ -196,6 +216,7 @@ func (s scenario) String() string {
 		name  string
 	}{
 		{s.aged, "aged"},
+		{s.slowDisks, "disks of that rate"},
 		{s.slowJobs, "slow jobs"},
 		{s.ownTransport, "own transport"},
 		{s.archive, fmt.Sprint("archive with a stop timeout of ", s.stopTimeout)},
