@@ -32,7 +32,7 @@ jobs:
         with:
           init-shell: none
       - if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
-        run: .ci/run full
+        run: .ci/run full && .ci/run s3
         env:
           STELE_EXCEPT: containers # this job's container has no Docker engine
 

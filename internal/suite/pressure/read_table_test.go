@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -139,16 +140,17 @@ type withoutValues struct{ context.Context }
 
 func (withoutValues) Value(any) any { return nil }
 
-// readsOfEveryChange lists the cells that run without the long suite.
+// readsOfEveryChange lists the beginnings of the names of the cells that run without the long suite.
 var readsOfEveryChange = []string{
 	"TestEveryWayToCatchUpOnAThinLink/readers/own_transport",
+	"TestGetsOnAThinLink/", // no other test notices if the reads of a store are hedged without a budget
 }
 
 func runReadCell(t *testing.T, name string, kinds []networkKind, test func(thinNetwork)) {
 	for _, kind := range kinds {
 		t.Run(name+"/"+kind.name, func(t *testing.T) {
 			longtest.SkipSlow(t)
-			if !slices.Contains(readsOfEveryChange, t.Name()) {
+			if !slices.ContainsFunc(readsOfEveryChange, func(prefix string) bool { return strings.HasPrefix(t.Name(), prefix) }) {
 				longtest.Skip(t)
 			}
 			virtual.Test(t, func(t *testing.T) { test(kind.start(t)) })
