@@ -17,8 +17,8 @@ import (
 const (
 	upgradeName = "upgrade"
 	// oldCommit is the last release, and oldVersion its newest cluster version.
-	oldCommit  = "7e73f899"
-	oldVersion = 10
+	oldCommit  = "edc4da9a"
+	oldVersion = 11
 )
 
 // buildOld builds the program of an earlier release from the history of the

@@ -14,17 +14,7 @@ type change struct {
 }
 
 // intended lists the changes that do not fail the comparison. Keep it short, and empty it at each release.
-var intended = []change{{
-	releases: []string{"7e73f899"},
-	scenario: "; shutdown of member . and . more ",
-	figures:  "dead_letters_waiting/during/listed",
-	reason:   "A restarted cluster has its leaders sooner, so it lists its dead letters sooner. Their number is judged separately.",
-}, {
-	releases: []string{"7e73f899"},
-	scenario: "^seed (122|136): ",
-	figures:  "delete-topic/during/p95-ms",
-	reason:   "A deletion asks the members for their DeleteGrace, and waits 100 ms for one that does not respond.",
-}}
+var intended = []change{}
 
 // splitIntended separates the regressions from the figures that a listed change explains.
 func splitIntended(changes []change, release, scenario string, names []string) (regressions, excused []string) {

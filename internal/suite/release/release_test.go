@@ -28,7 +28,7 @@ import (
 func TestMain(m *testing.M) { testmain.Virtual(m) }
 
 // lastRelease is the one whose directories the quick suite opens.
-const lastRelease = "7e73f899"
+const lastRelease = "edc4da9a"
 
 func TestReleasedDirectoriesOpen(t *testing.T) {
 	fixtures, err := filepath.Glob("testdata/*.zip")
