@@ -330,11 +330,13 @@ const (
 	typeVersion10 CommandType = 79
 	// typeVersion11 announces support for version 11 in the same way.
 	typeVersion11 CommandType = 80
+	// typeVersion12 announces support for version 12 in the same way.
+	typeVersion12 CommandType = 81
 )
 
 // NewestCommand is the newest command type that this build supports. A node announces it when
 // joining and in heartbeats.
-const NewestCommand = typeVersion11
+const NewestCommand = typeVersion12
 
 // errMalformed is wrapped by every decoding error.
 var errMalformed = errors.New("metastore: malformed")

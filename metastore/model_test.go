@@ -243,6 +243,9 @@ func (m *model) needs() CommandType {
 	if m.version == 10 {
 		return typeVersion11 - 1
 	}
+	if m.version == 11 {
+		return typeVersion12 - 1
+	}
 	return NewestCommand
 }
 
