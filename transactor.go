@@ -43,7 +43,8 @@ func (t *Transactor) Begin() *Tx { return (*Tx)(t.engine().Begin()) }
 
 // Run polls the transactor's consumer, calls f for each record, and commits the output
 // together with the offsets, many records to a transaction. It rides out rebalances,
-// failures of other nodes and a full backlog.
+// failures of other nodes and a full backlog. It does not wait for the deliveries, which
+// keep their order, and are batched for up to 2 ms, or up to 50 ms on a busy node.
 //
 // Run always returns an error: one of Poll or Commit, or one that wraps a
 // *group.RecordError if f fails or panics. It first commits the records before that one,
@@ -88,9 +89,13 @@ func (tx *Tx) ProduceTo(ctx context.Context, topic string, partition uint32, rec
 // Otherwise Consumed or Commit aborts and returns an *InvalidError.
 func (tx *Tx) Consumed(records ...ConsumerRecord) error { return tx.engine().Consumed(records...) }
 
-// Commit commits the records and offsets atomically. When it returns nil, they are
-// synced on a majority of the coordinator's replicas, and the records will be delivered
-// even if this node fails. They may not be readable yet; see Wait.
+// Commit commits the records and offsets atomically. When it returns nil, they are synced on a majority
+// of the coordinator's replicas, and the records are in their partitions, ahead of any later write.
+//
+// There is one exception. If a partition is unavailable, or ctx ends or the node closes once the commit is
+// durable, Commit returns nil before the delivery. The records then arrive later, even if this node fails.
+// Commit waits for the delivery at most five seconds, and not at all for a partition to which the coordinator
+// has failed to deliver for that long. Call Wait if you must be sure.
 //
 // The outcome of an error tells what to do:
 //
@@ -108,7 +113,6 @@ func (tx *Tx) Consumed(records ...ConsumerRecord) error { return tx.engine().Con
 // at a time. Commit waits up to two seconds for buffer space before it returns ErrBacklogFull. In a
 // growing cluster, it also waits for the coordinator's replicas.
 //
-// Unless a caller waits, deliveries are batched for up to 2 ms, or up to 50 ms on a busy node.
 // If many topics have unavailable partitions, their records can fill the delivery buffer. Batches over 16
 // KiB then wait, even for the healthy partitions of those topics.
 func (tx *Tx) Commit(ctx context.Context) error { return tx.engine().Commit(ctx) }
@@ -118,8 +122,10 @@ func (tx *Tx) Commit(ctx context.Context) error { return tx.engine().Commit(ctx)
 // be deferred.
 func (tx *Tx) Abort() { tx.engine().Abort() }
 
-// Wait waits until all records of a committed transaction are in their partitions. It
-// returns ErrTopicDeleted if some may have been discarded because their topic was
+// Wait waits until all records of a committed transaction are in their partitions, without
+// the limit of Commit. It makes no request if Commit has seen them arrive.
+//
+// It returns ErrTopicDeleted if some may have been discarded because their topic was
 // deleted; the others are delivered. Any other error does not affect the delivery, and
 // Wait may be called again.
 func (tx *Tx) Wait(ctx context.Context) error { return tx.engine().Wait(ctx) }

@@ -18,7 +18,7 @@ import (
 )
 
 const (
-	// settleDelay is how long deliveries stay unlogged while no request waits for them.
+	// settleDelay is how long deliveries stay unlogged while no request waits for room.
 	settleDelay = 200 * time.Millisecond
 	// maxHold bounds how long a request waits for room or for delivery.
 	maxHold = 2 * time.Second
@@ -29,17 +29,24 @@ const (
 type coordinator struct {
 	*Service
 	leader     ext.Leader
-	waiters    outbox.Waiters
-	progressed notify.Signal // sent has changed
+	needRoom   outbox.Waiters // requests that wait until the log shows deliveries
+	needSends  outbox.Waiters // those, and the requests that wait only for the deliveries
+	progressed notify.Signal  // sent has changed
 	quota      quota
 
 	mu        sync.Mutex
 	sent      map[ext.Partition]copystate.Mark // settled, but not yet in the log
+	sending   map[ext.Partition]time.Time      // since when the oldest item of a target is being delivered
 	discarded copystate.Mark
 }
 
 func (s *Service) newCoordinator(l ext.Leader) ext.Server {
-	return &coordinator{Service: s, leader: l, sent: map[ext.Partition]copystate.Mark{}}
+	return &coordinator{
+		Service: s,
+		leader:  l,
+		sent:    map[ext.Partition]copystate.Mark{},
+		sending: map[ext.Partition]time.Time{},
+	}
 }
 
 func (c *coordinator) view(f func(*txnstate.State)) {
@@ -59,16 +66,61 @@ func (c *coordinator) Handle(ctx context.Context, request []byte) ([]byte, error
 		return txnstate.Response{Status: txnstate.Forgotten}.Encode(), nil
 	case r.Op == txnstate.OpCommit || r.Op == txnstate.OpOffer:
 		return c.commit(ctx, &r, request)
-	case r.Op != txnstate.OpWait:
-		return c.propose(ctx, request)
+	case r.Op.Waits():
+		return txnstate.Response{Status: c.awaitTargets(ctx, &r)}.Encode(), nil
+	}
+	return c.propose(ctx, request)
+}
+
+// awaitTargets returns the progress of a transaction as soon as it is not Again, or else after maxHold.
+func (c *coordinator) awaitTargets(ctx context.Context, r *txnstate.Request) txnstate.Status {
+	ctx, cancel := clock.CancelAfter(ctx, c.holdTime())
+	defer cancel()
+	c.needSends.Add()
+	defer c.needSends.Done()
+
+	status := txnstate.Again
+	clock.Loop(ctx, nil, func() (next clock.Wake) {
+		status, next = c.progress(r)
+		if status != txnstate.Again {
+			cancel()
+		}
+		return next
+	})
+	return status
+}
+
+// progress returns the status of a transaction's delivery, and the events that can change it.
+func (c *coordinator) progress(r *txnstate.Request) (status txnstate.Status, next clock.Wake) {
+	// The lock keeps logProgress from forgetting a delivery that the view does not show yet.
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	// A leader that is still applying its log may make no delivery after it has reached the transaction.
+	next.On = c.leader.Changed()
+
+	queued := func(to ext.Partition) txnstate.Status {
+		delivered := c.sent[to].Compare(r.Mark) >= 0
+		switch {
+		case delivered && r.Mark.Compare(c.discarded) <= 0:
+			return txnstate.Discarded
+		case delivered:
+			return txnstate.OK
+		}
+
+		if began, sending := c.sending[to]; sending && r.Op == txnstate.OpAwait {
+			next.After = maxDeliveryWait - time.Since(began)
+			if next.After <= 0 {
+				return txnstate.Stalled
+			}
+		}
+
+		next.On = c.progressed.Wait()
+		return txnstate.Again
 	}
 
-	var out txnstate.Response
-	c.await(ctx, func(s *txnstate.State) bool {
-		out.Status = s.Progress(r.Mark, r.Items...)
-		return out.Status != txnstate.Again
-	})
-	return out.Encode(), nil
+	c.view(func(s *txnstate.State) { status = s.Progress(r.Mark, queued, r.Items...) })
+	return status, next
 }
 
 // opened reports whether r has the nonce of its session. See txnstate.Classify.
@@ -137,7 +189,7 @@ func (c *coordinator) reserve(ctx context.Context, items []copystate.Item, wait 
 	if short.share {
 		available = c.probe(ctx, items)
 	}
-	c.await(ctx, try)
+	c.awaitRoom(ctx, try)
 	return short
 }
 
@@ -164,9 +216,9 @@ func (c *coordinator) propose(ctx context.Context, command []byte) ([]byte, erro
 	return result.(txnstate.Response).Encode(), nil
 }
 
-// await reports whether deliveries make a condition true within maxHold. The condition
+// awaitRoom reports whether logged deliveries make a condition true within maxHold. The condition
 // is not evaluated again once it has held.
-func (c *coordinator) await(ctx context.Context, condition func(*txnstate.State) bool) (ok bool) {
+func (c *coordinator) awaitRoom(ctx context.Context, condition func(*txnstate.State) bool) (ok bool) {
 	check := func(s *txnstate.State) { ok = ok || condition(s) }
 	c.view(check)
 	if ok {
@@ -175,8 +227,11 @@ func (c *coordinator) await(ctx context.Context, condition func(*txnstate.State)
 
 	ctx, cancel := clock.CancelAfter(ctx, c.holdTime())
 	defer cancel()
-	c.waiters.Add()
-	defer c.waiters.Done()
+	c.needRoom.Add()
+	defer c.needRoom.Done()
+	c.needSends.Add()
+	defer c.needSends.Done()
+
 	clock.Loop(ctx, nil, func() clock.Wake {
 		changed := c.leader.Changed()
 		c.view(check)
@@ -197,7 +252,7 @@ func (c *coordinator) Run(ctx context.Context) {
 		Host:     c.host,
 		Store:    c,
 		Counters: &c.deliveries,
-		Waiters:  &c.waiters,
+		Waiters:  &c.needSends,
 		Logger:   c.env.Logger.Named("txn"),
 		What:     "committed transactions",
 	}
@@ -237,20 +292,29 @@ func later(a, b copystate.Mark) copystate.Mark {
 
 func (c *coordinator) Oldest(to ext.Partition, maxBytes int) (stream copystate.Stream, items []copystate.Item, err error) {
 	c.mu.Lock()
-	sent := c.sent[to]
-	c.mu.Unlock()
+	defer c.mu.Unlock()
+
 	stream.Source = c.leader.Partition()
 	c.view(func(s *txnstate.State) {
 		stream.Channel = s.Channel()
-		items = s.Oldest(to, sent, maxBytes)
+		items = s.Oldest(to, c.sent[to], maxBytes)
 	})
+
+	// An earlier leader may have settled the items, so no call of Settle need follow.
+	if len(items) == 0 {
+		delete(c.sending, to)
+	} else if _, repeated := c.sending[to]; !repeated {
+		c.sending[to] = time.Now()
+	}
 	return stream, items, nil
 }
 
 func (c *coordinator) Settle(to ext.Partition, through copystate.Mark, discarded bool) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	c.sent[to] = through
+	delete(c.sending, to)
 	if discarded {
 		c.discarded = later(c.discarded, through)
 	}
@@ -260,7 +324,7 @@ func (c *coordinator) Settle(to ext.Partition, through copystate.Mark, discarded
 
 // logProgress removes settled output from the replicated state.
 func (c *coordinator) logProgress(ctx context.Context) clock.Wake {
-	c.waiters.Linger(ctx, settleDelay)
+	c.needRoom.Linger(ctx, settleDelay)
 
 	c.mu.Lock()
 	next := clock.Wake{On: c.progressed.Wait()}

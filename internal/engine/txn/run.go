@@ -131,8 +131,9 @@ func (t *Transactor) salvage(ctx context.Context, tx *Tx, failure error) error {
 	return failure
 }
 
+// commitWhenRoom does not wait for the delivery, because a group's transactions arrive in order anyway.
 func (t *Transactor) commitWhenRoom(ctx context.Context, tx *Tx) error {
-	return request.Retrier{Again: request.On(ErrBacklogFull)}.Do(ctx, func() error { return tx.Commit(ctx) })
+	return request.Retrier{Again: request.On(ErrBacklogFull)}.Do(ctx, func() error { return tx.commitDurably(ctx) })
 }
 
 // Transform joins a consumer group, calls [Transactor.Run], and leaves the group.

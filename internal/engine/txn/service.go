@@ -4,9 +4,9 @@
 //
 // A [Tx] is buffered in memory and committed as one log entry in a coordinator
 // partition, the one that also stores the group's offsets. The coordinator's leader then
-// delivers the records to their partitions exactly once. Uncommitted records never
-// reach a topic, so readers need no isolation setting. Different partitions show a
-// transaction at different moments.
+// delivers the records to their partitions exactly once, and Commit waits for that with a
+// second request (wait.go). Uncommitted records never reach a topic, so readers need no
+// isolation setting. Different partitions show a transaction at different moments.
 //
 // Each commit in progress has a goroutine. A coordinator that has been used has two,
 // which sleep while it is idle, and one per partition with undelivered records.
@@ -49,6 +49,7 @@ type Service struct {
 
 	deliveries         outbox.Counters
 	committed, aborted atomic.Uint64
+	undelivered        atomic.Uint64
 	backlog            atomic.Int64
 }
 
@@ -70,6 +71,7 @@ func NewService(m *topic.Manager, groups *group.Service) *Service {
 type Stats struct {
 	Committed    uint64 // transactions
 	Aborted      uint64 // transactions, including refused ones
+	Undelivered  uint64 // transactions whose commit returned before their delivery was confirmed
 	Delivered    uint64 // records
 	Discarded    uint64 // records whose topic was deleted
 	Failures     uint64 // delivery attempts
@@ -82,6 +84,7 @@ func (s *Service) Stats() Stats {
 	return Stats{
 		Committed:    s.committed.Load(),
 		Aborted:      s.aborted.Load(),
+		Undelivered:  s.undelivered.Load(),
 		BacklogBytes: s.backlog.Load(),
 		Delivered:    d.Delivered.Load(),
 		Discarded:    d.Discarded.Load(),

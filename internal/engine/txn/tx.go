@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"sync/atomic"
+	"time"
 
 	"github.com/stelelog/stele/internal/engine/admit"
 	"github.com/stelelog/stele/internal/engine/batch"
@@ -47,13 +48,18 @@ type attempt struct {
 
 	// Valid once done is closed.
 	result
-	shared bool // other transactions have the same mark
+	shared *sharedWait // not nil if other transactions were committed with the same mark
+
+	// Only the transaction's caller uses these.
+	awaited   bool // Commit has waited for the delivery
+	delivered bool // all records are known to be in their partitions
 }
 
 // A result is the end of a commit request.
 type result struct {
 	by   *Transactor // whose session it used
 	mark copystate.Mark
+	took time.Duration // until the coordinator responded
 	err  error
 }
 
@@ -116,7 +122,17 @@ func (tx *Tx) abort(cause error) {
 }
 
 // Commit implements stele.Tx.Commit.
-func (tx *Tx) Commit(ctx context.Context) (err error) {
+func (tx *Tx) Commit(ctx context.Context) error {
+	if err := tx.commitDurably(ctx); err != nil {
+		return err
+	}
+
+	tx.awaitDelivery(ctx)
+	return nil
+}
+
+// commitDurably is Commit without the wait for the delivery.
+func (tx *Tx) commitDurably(ctx context.Context) (err error) {
 	if p := tx.t.service.env.Propagator; p != nil && tx.output != nil {
 		var end func(error)
 		ctx, end = p.Begin(ctx, trace.Operation{
@@ -287,6 +303,7 @@ func (t *Transactor) decide(ctx context.Context, q txnstate.Request) result {
 		return result{by: t, err: err}
 	}
 
+	began := time.Now()
 	r, err := t.insist(ctx, body)
 	switch {
 	case permit.IsDenial(err) && !errors.Is(err, raftlog.ErrOutcomeUnknown): // no attempt reached the coordinator
@@ -304,7 +321,7 @@ func (t *Transactor) decide(ctx context.Context, q txnstate.Request) result {
 	default:
 		err = raftlog.Refused(ErrFenced)
 	}
-	return result{t, r.Mark, err}
+	return result{t, r.Mark, time.Since(began), err}
 }
 
 // settle stores the result of an attempt, and brings the consumer in line with it.
@@ -348,41 +365,6 @@ func (t *Transactor) backlogFull(r txnstate.Response, targets []ext.Partition) e
 		return fmt.Errorf("%w: the coordinator has no room for the output to topic %q", ErrBacklogFull, name(0))
 	}
 	return ErrBacklogFull
-}
-
-// Wait implements stele.Tx.Wait.
-func (tx *Tx) Wait(ctx context.Context) error {
-	a := tx.attempt
-	meta := tx.t.service.env.Meta
-	switch {
-	case ctx == nil:
-		return topic.ErrNoContext
-	case a == nil || !notify.Closed(a.done) || a.err != nil:
-		return errNotCommitted
-	}
-
-	q := txnstate.Request{Op: txnstate.OpWait, Mark: a.mark}
-	// The mark also covers the output of other transactions, which must not delay this one.
-	if a.shared {
-		if len(a.targets) == 0 {
-			return nil
-		}
-		for _, to := range a.targets {
-			q.Items = append(q.Items, copystate.Item{To: to})
-		}
-	}
-
-	r, err := a.by.insist(ctx, q.Encode())
-	// The coordinator knows only that some output was discarded. The metadata tells whether it may be this transaction's.
-	if err == nil && r.Status == txnstate.Discarded {
-		if err = meta.Barrier(ctx); err == nil {
-			return outbox.CheckTargets(meta, a.targets...)
-		}
-	}
-	if err != nil {
-		return raftlog.Unknown(fmt.Errorf("txn: wait for delivery: %w", err))
-	}
-	return nil
 }
 
 func noConsumer() error {

@@ -24,7 +24,7 @@ func Classify(n *permit.Needs, p ext.Partition, request []byte) {
 		return
 	}
 
-	if r.Nonce == 0 && r.Op != OpWait {
+	if r.Nonce == 0 && !r.Op.Waits() {
 		n.Fail(errNoNonce)
 	}
 
@@ -43,7 +43,7 @@ func Classify(n *permit.Needs, p ext.Partition, request []byte) {
 		for _, consumed := range r.Ranges {
 			n.Topic(permit.View, consumed.Partition.Incarnation)
 		}
-	case OpClose, OpWait:
+	case OpClose, OpWait, OpAwait:
 		n.Anyone()
 	case OpDecline, OpSettle:
 		n.MembersOnly()

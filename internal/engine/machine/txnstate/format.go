@@ -40,7 +40,9 @@ func compareTargets(a, b ext.Partition) int {
 	return cmp.Or(bytes.Compare(a.Incarnation[:], b.Incarnation[:]), cmp.Compare(a.Index, b.Index))
 }
 
-func readStatus(d *codec.Decoder) Status { return Status(d.UvarintMax(uint64(Discarded))) }
+func readStatus(d *codec.Decoder, highest Status) Status {
+	return Status(d.UvarintMax(uint64(highest)))
+}
 
 // Encode sorts r.Items and returns the encoding of r.
 func (r Request) Encode() []byte {
@@ -70,7 +72,7 @@ func DecodeRequest(b []byte) (Request, error) {
 		Ranges:   groupstate.ReadRanges(&d),
 	}
 
-	if r.Op < OpOpen || r.Op > OpOffer {
+	if r.Op < OpOpen || r.Op > OpAwait {
 		d.Failf("operation %d", r.Op)
 	}
 	for i := 0; d.Len() > 0 && !d.Failed(); i++ {
@@ -90,7 +92,7 @@ func (r Response) Encode() []byte {
 func DecodeResponse(b []byte) (Response, error) {
 	d := codec.NewDecoder(b, errMalformed)
 	d.Version(version)
-	r := Response{readStatus(&d), SessionID(d.Uvarint()), copystate.ReadMark(&d)}
+	r := Response{readStatus(&d, Stalled), SessionID(d.Uvarint()), copystate.ReadMark(&d)}
 	return r, d.End()
 }
 
@@ -133,7 +135,7 @@ func Decode(b []byte) (ext.Machine, error) {
 			group:    d.String(groupstate.MaxGroupName),
 			name:     d.String(groupstate.MaxName),
 			fenced:   d.Bool(),
-			status:   readStatus(&d),
+			status:   readStatus(&d, Discarded),
 			used:     copystate.ReadMark(&d),
 		}
 		s.sessions = append(s.sessions, o)

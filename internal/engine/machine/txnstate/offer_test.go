@@ -20,18 +20,38 @@ func version7Requests() [][]byte {
 	}
 }
 
-func TestFormatOfVersion7(t *testing.T) {
-	const path = "testdata/requests-v7.golden"
-	requests := version7Requests()
-	got := fmt.Appendf(nil, "%x\n%x\n", requests[0], requests[1])
+// version12Messages returns a wait that leaves out stalled targets, and its response.
+func version12Messages() [][]byte {
+	return [][]byte{
+		Request{Op: OpAwait, Mark: copystate.Mark{Sequence: 2}, Items: []copystate.Item{{To: ext.Partition{Index: 3}}}}.Encode(),
+		Response{Status: Stalled}.Encode(),
+	}
+}
+
+func requireGolden(t *testing.T, path string, messages [][]byte) {
+	got := fmt.Appendf(nil, "%x\n%x\n", messages[0], messages[1])
 	if *rewrite {
 		require.NoError(t, os.WriteFile(path, got, 0o644))
 	}
+
 	want, err := os.ReadFile(path)
 	require.NoError(t, err)
 	require.Equal(t, string(want), string(got))
+}
+
+func TestFormatOfVersion12(t *testing.T) {
+	messages := version12Messages()
+	requireGolden(t, "testdata/requests-v12.golden", messages)
+
+	_, err := newReplica().Apply(ext.Entry{}, messages[0])
+	require.ErrorIs(t, err, errMalformed, "a wait is no command")
+}
+
+func TestFormatOfVersion7(t *testing.T) {
+	requests := version7Requests()
+	requireGolden(t, "testdata/requests-v7.golden", requests)
 
 	require.True(t, IsCommit(AsCommit(requests[0])))
-	_, err = newReplica().Apply(ext.Entry{}, requests[0])
+	_, err := newReplica().Apply(ext.Entry{}, requests[0])
 	require.ErrorIs(t, err, errMalformed, "an offer is no command")
 }

@@ -44,7 +44,13 @@ const (
 	// OpOffer is OpCommit, and is logged as one, but the leader does not wait for room. It needs
 	// cluster version 7, as does an OpWait with Items, which waits only for their targets.
 	OpOffer Op = 7
+	// OpAwait is OpWait, except that it does not wait for a target to which deliveries have long been
+	// failing. It needs cluster version 12.
+	OpAwait Op = 8
 )
+
+// Waits reports whether op waits for a delivery.
+func (op Op) Waits() bool { return op == OpWait || op == OpAwait }
 
 // A SessionID identifies a transactor. IDs rise and are not reused.
 type SessionID uint64
@@ -67,12 +73,13 @@ type Status uint8
 // The statuses.
 const (
 	OK        Status = 0
-	Again     Status = 1 // repeat OpWait, or OpOpen with Response.Session
+	Again     Status = 1 // repeat OpWait or OpAwait, or OpOpen with Response.Session
 	Fenced    Status = 2 // not committed: the name has a newer session
 	Conflict  Status = 3 // not committed: a range of consumed offsets was refused
 	Full      Status = 4 // not committed: the backlog is full
 	Forgotten Status = 5 // the session or sequence is no longer known
 	Discarded Status = 6 // no longer queued, but perhaps discarded for a deleted topic
+	Stalled   Status = 7 // of OpAwait: delivered, except to targets for which it does not wait
 )
 
 // A Response answers a Request.
@@ -327,9 +334,18 @@ func (s *State) Oldest(to ext.Partition, after copystate.Mark, maxBytes int) (it
 
 // Progress returns whether a committed transaction's output is still queued (Again), was delivered
 // (OK) or may have been discarded (Discarded). If there are items, only their targets count.
-func (s *State) Progress(m copystate.Mark, only ...copystate.Item) Status {
+//
+// The leader knows of a delivery before the log does. For each target whose output is still queued, Progress
+// therefore takes the status from queued, which may also be Stalled.
+func (s *State) Progress(m copystate.Mark, queued func(ext.Partition) Status, only ...copystate.Item) Status {
 	if s.last.Compare(m) < 0 { // not applied on this replica yet
 		return Again
+	}
+
+	// Only the highest discarded position is kept, so any transaction up to it may have lost output.
+	status := OK
+	if m.Compare(s.discarded) <= 0 {
+		status = Discarded
 	}
 
 	for to, q := range s.queues {
@@ -337,14 +353,15 @@ func (s *State) Progress(m copystate.Mark, only ...copystate.Item) Status {
 		if len(only) > 0 && !named {
 			continue
 		}
-		if i := q.after(m); i > 0 && q.items[i-1].Mark == m {
+		if i := q.after(m); i == 0 || q.items[i-1].Mark != m {
+			continue
+		}
+
+		ofTarget := queued(to)
+		if ofTarget == Again {
 			return Again
 		}
+		status = max(status, ofTarget) // Stalled outranks Discarded, which outranks OK
 	}
-
-	// Only the highest discarded position is kept, so any transaction up to it may have lost output.
-	if m.Compare(s.discarded) <= 0 {
-		return Discarded
-	}
-	return OK
+	return status
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 
@@ -76,7 +77,7 @@ func TestRandomHistories(t *testing.T) {
 		decided, committed := map[uint64]Response{}, 0
 		deliver := func(i uint32, maxBytes int) {
 			for _, item := range r.Oldest(ext.Partition{Index: i}, copystate.Mark{}, maxBytes) {
-				require.Equal(t, Again, r.Progress(item.Mark))
+				require.Equal(t, Again, r.Progress(item.Mark, undelivered))
 				output[i] = append(output[i], string(item.Batch))
 				r.do(Request{Op: OpSettle, Items: []copystate.Item{{To: item.To, Mark: item.Mark}}})
 			}
@@ -125,6 +126,8 @@ func TestRandomHistories(t *testing.T) {
 	}
 }
 
+func undelivered(ext.Partition) Status { return Again }
+
 func TestReplayingLeaderConfirmsNothing(t *testing.T) {
 	old, replaying := newReplica(), newReplica()
 	open, commit := Request{Op: OpOpen, Group: "g"}, old.copyNext(1, 1)
@@ -134,10 +137,10 @@ func TestReplayingLeaderConfirmsNothing(t *testing.T) {
 		return Request{Op: OpSettle, Items: []copystate.Item{{To: ext.Partition{Index: i}, Mark: at}}}
 	}
 	for _, q := range []Request{open, commit, settle(0), settle(1)} {
-		require.Equal(t, Again, replaying.Progress(at))
+		require.Equal(t, Again, replaying.Progress(at, undelivered))
 		replaying.do(q)
 	}
-	require.Equal(t, OK, replaying.Progress(at))
+	require.Equal(t, OK, replaying.Progress(at, undelivered))
 }
 
 func TestDelayedOpenFencesNobody(t *testing.T) {
@@ -195,7 +198,7 @@ func TestFormat(t *testing.T) {
 }
 
 func FuzzFormat(f *testing.F) {
-	for _, b := range append(transcript(), version7Requests()...) {
+	for _, b := range slices.Concat(transcript(), version7Requests(), version12Messages()) {
 		f.Add(b)
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
