@@ -48,7 +48,7 @@ type attempt struct {
 
 	// Valid once done is closed.
 	result
-	shared *sharedWait // not nil if other transactions were committed with the same mark
+	shared *sharedWait // not nil if a pool has committed it, perhaps with other transactions
 
 	// Only the transaction's caller uses these.
 	awaited   bool // Commit has waited for the delivery
