@@ -11,9 +11,9 @@ import (
 // A Reader reads one partition of one topic incarnation; see [Node.NewReader].
 //
 // It uses the local replica if that is
-// readable, and otherwise a remote one. Its high watermark never decreases, and it sees no gaps
-// except those left by compaction. It therefore also returns the dead letters that a queue has
-// redriven, which repeat earlier records and have the header stele-redrive.
+// readable, and otherwise a remote one. Its high watermark never decreases. It sees no gaps, except
+// those left by compaction and by the old records that [FromStart] lets expire. It therefore also returns
+// the dead letters that a queue has redriven, which repeat earlier records and have the header stele-redrive.
 //
 // A node's loops over [Reader.Records] that have reached the end of a remote partition share one request.
 //

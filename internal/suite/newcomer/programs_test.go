@@ -5,7 +5,6 @@ package newcomer
 import (
 	"context"
 	"fmt"
-	"time"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/aged"
@@ -24,7 +23,7 @@ type program struct {
 }
 
 var readers = []program{
-	{name: "partition", run: readPartitionBetweenTrims, topic: "orders", only: []uint32{3}},
+	{name: "partition", run: readPartition, topic: "orders", only: []uint32{3}},
 	{name: "cursor", run: readTopic, topic: "orders"},
 	{name: "group", run: consume, topic: "orders"},
 	{name: "batches", run: billing("orders"), topic: "orders"},
@@ -39,14 +38,6 @@ var readers = []program{
 
 // backups has a cluster to itself, because a backup keeps the records of all topics from expiring.
 var backups = []program{{name: "backup", run: backUp, prints: []string{"backup-1"}}}
-
-// readPartitionBetweenTrims starts readPartition just after the instant at which retention may run. The manual promises a
-// Reader an error if a trim falls between NewReader and its first fetch. Those take no virtual time, but the restarts of the
-// programs and the passes of retention are both whole seconds after the start of the node.
-func readPartitionBetweenTrims(ctx context.Context, node *watchedNode, out *console) error {
-	time.Sleep(time.Microsecond)
-	return readPartition(ctx, node, out)
-}
 
 // The following programs supply what the manual's functions take as parameters.
 
