@@ -70,7 +70,7 @@ func (h history) resumption(r rule, now time.Time) uint64 {
 
 // choose is like rule.choose. If the clocks have been set forward to just after occurrences that were delivered,
 // it continues from those.
-func (h history) choose(r rule, first, now time.Time) time.Time {
+func (h history) choose(r rule, first, now time.Time, keep int) time.Time {
 	for _, g := range h.open() {
 		if int64(g.from) <= first.UnixMilli() || now.Sub(first) <= catchUp {
 			continue
@@ -79,7 +79,7 @@ func (h history) choose(r rule, first, now time.Time) time.Time {
 			first = next
 		}
 	}
-	return r.choose(first, now)
+	return r.choose(first, now, keep)
 }
 
 func gapsKey(id string) []byte { return append([]byte{tableGaps}, id...) }

@@ -42,8 +42,8 @@ func TestAReturnFromAnErrorBehindMakesUpForIt(t *testing.T) {
 	r, err := parseRule("@every 5s")
 	require.NoError(t, err)
 	h := history{gaps: []gap{{0, 1000}, {5001, 3_600_000}}, last: 3_610_000}
-	require.Equal(t, time.UnixMilli(3_615_000), h.choose(r, time.UnixMilli(10_000), time.UnixMilli(3_640_000)))
-	require.Equal(t, time.UnixMilli(3_740_000), h.choose(r, time.UnixMilli(10_000), time.UnixMilli(3_740_000)))
+	require.Equal(t, time.UnixMilli(3_615_000), h.choose(r, time.UnixMilli(10_000), time.UnixMilli(3_640_000), 1))
+	require.Equal(t, time.UnixMilli(3_740_000), h.choose(r, time.UnixMilli(10_000), time.UnixMilli(3_740_000), 1))
 }
 
 // However the clocks are set, no occurrence repeats. After up to three brief errors ahead, none is missed.
@@ -59,7 +59,7 @@ func TestOccurrencesUnderWrongClocks(t *testing.T) {
 				due = time.UnixMilli(int64(back))
 			}
 			for isNew := false; !due.After(now); {
-				occurrence := h.choose(r, due, now)
+				occurrence := h.choose(r, due, now, 1)
 				h, isNew = h.take(uint64(due.UnixMilli()), uint64(occurrence.UnixMilli()))
 				require.False(t, isNew && delivered[occurrence.Unix()], "seed %d", seed)
 				delivered[occurrence.Unix()] = delivered[occurrence.Unix()] || isNew

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/recurring"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
@@ -83,8 +84,32 @@ func TestOnlyTheLatestOfLongMissedOccurrencesIsChosen(t *testing.T) {
 	} {
 		r, err := parseRule(tc.rule)
 		require.NoError(t, err)
-		require.Equal(t, utc(t, tc.want), r.choose(utc(t, tc.first), utc(t, tc.now)).UTC(), "%+v", tc)
+		require.Equal(t, utc(t, tc.want), r.choose(utc(t, tc.first), utc(t, tc.now), 1).UTC(), "%+v", tc)
 	}
+}
+
+func TestSeveralMissedOccurrencesAreKept(t *testing.T) {
+	for _, tc := range []struct{ rule, first, now, want string }{
+		{"@daily", "2027-01-01T00:00", "2027-01-02T12:00", "2027-01-01T00:00"},
+		{"@daily", "2027-01-01T00:00", "2027-01-03T12:00", "2027-01-01T00:00"},
+		{"@daily", "2027-01-01T00:00", "2027-01-04T00:00", "2027-01-02T00:00"},
+		{"@every 1m", "2007-01-01T00:00", "2027-01-01T00:02", "2027-01-01T00:00"},
+	} {
+		r, err := parseRule(tc.rule)
+		require.NoError(t, err)
+		require.Equal(t, utc(t, tc.want), r.choose(utc(t, tc.first), utc(t, tc.now), 3).UTC(), "%+v", tc)
+	}
+}
+
+func TestOnlyAJobThatWasDeclaredInThisSchedulerCatchesUp(t *testing.T) {
+	own, restored := storage.Incarnation{1}, storage.Incarnation{2}
+	since := utc(t, "2027-01-01T00:00")
+	job := Item{Record: recurring.CatchUp(own, since)}
+
+	require.Equal(t, recurring.MaxMissed, job.keepMissed(own, since))
+	require.Equal(t, 1, job.keepMissed(restored, since), "the service has not started since the restore")
+	require.Equal(t, 1, job.keepMissed(own, since.Add(-time.Hour)), "it has, before the scheduler got to the item")
+	require.Equal(t, 1, new(Item).keepMissed(own, since))
 }
 
 func declaration(id, rule string, now, first uint64) []byte {
@@ -103,7 +128,9 @@ func TestDeclarationsNeitherRepeatNorDropAnOccurrence(t *testing.T) {
 	s, offset := open(t), 0
 	do := func(command []byte) { offset++; apply(t, s, offset, command) }
 	plan := func(now int64) (p recurPlan) {
-		p, err := view(s.(*store).DB, func(t *tables) recurPlan { return t.planRecur(t.header().repeatFloor, time.UnixMilli(now)) })
+		p, err := view(s.(*store).DB, func(t *tables) recurPlan {
+			return t.planRecur(storage.Incarnation{}, t.header().repeatFloor, time.UnixMilli(now))
+		})
 		require.NoError(t, err)
 		return p
 	}

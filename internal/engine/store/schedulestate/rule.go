@@ -163,24 +163,28 @@ func (r rule) offset(t time.Time) time.Duration {
 	return time.Duration(seconds) * time.Second
 }
 
-// choose returns the occurrence to deliver at now, given the first that is due.
-func (r rule) choose(first, now time.Time) time.Time {
+// choose returns the occurrence to deliver at now, given the first that is due. If that is late, only the
+// latest keep of those that are due are delivered, and it returns the earliest of them.
+func (r rule) choose(first, now time.Time, keep int) time.Time {
 	if now.Sub(first) <= catchUp {
 		return first
 	}
-	// Find the latest by looking back twice as far each time, since millions may have been missed.
+
+	// Find them by looking back twice as far each time, since millions may have been missed.
 	for back := time.Second; ; back *= 2 {
+		var due []time.Time
 		from := now.Add(-back)
-		latest := first
-		last := !from.After(first) || back > 1<<61
-		if last {
+		complete := !from.After(first) || back > 1<<61
+		if complete {
 			from = first
+			due = append(due, first)
 		}
+
 		for t := r.next(from); !t.IsZero() && !t.After(now); t = r.next(t) {
-			latest = t
+			due = append(due[max(len(due)+1-keep, 0):], t)
 		}
-		if last || latest.After(first) {
-			return latest
+		if complete || len(due) == keep {
+			return due[0]
 		}
 	}
 }

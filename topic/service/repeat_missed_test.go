@@ -1,0 +1,112 @@
+package service
+
+import (
+	"bytes"
+	"context"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/topic/backup"
+	"github.com/stelelog/stele/topic/schedule"
+)
+
+const day = 24 * time.Hour
+
+// runJob runs a service with one recurring job for five seconds, and returns the times of its runs.
+func runJob(f *feature.Fixture, rule string, cfg RepeatConfig) (runs []time.Time) {
+	var mu sync.Mutex
+	s := mustStart(f, Config{}, func(s *Service) {
+		s.RepeatWith("report", rule, cfg, func(_ context.Context, due time.Time) error {
+			mu.Lock()
+			defer mu.Unlock()
+			runs = append(runs, due)
+			return nil
+		})
+	})
+
+	time.Sleep(5 * time.Second)
+	require.NoError(f, s.Stop(f.Ctx))
+	return runs
+}
+
+// restartLater stops the only node, and starts it with its clock at an offset.
+func restartLater(f *feature.Fixture, offset time.Duration) {
+	f.Stop(0)
+	f.SetClock(0, offset)
+	f.Restart(0)
+}
+
+// nights returns the midnights that are some days after that of today.
+func nights(days ...int) (all []time.Time) {
+	for _, n := range days {
+		all = append(all, time.Now().UTC().Truncate(day).AddDate(0, 0, n))
+	}
+	return all
+}
+
+func TestRepeatCatchesUpUnlessLatestOnly(t *testing.T) {
+	for latestOnly, days := range map[bool][]int{false: {1, 2, 3}, true: {3}} {
+		feature.Run(t, 1, func(f *feature.Fixture) {
+			cfg := RepeatConfig{LatestOnly: latestOnly}
+			require.Empty(f, runJob(f, "@daily", cfg))
+
+			restartLater(f, 3*day+time.Hour)
+			require.Equal(f, nights(days...), runJob(f, "@daily", cfg))
+		})
+	}
+}
+
+func TestRepeatCatchesUpOnAHundredOccurrences(t *testing.T) {
+	feature.Run(t, 1, func(f *feature.Fixture) {
+		runJob(f, "@every 1s", RepeatConfig{})
+
+		restartLater(f, 3*day)
+		restarted := time.Now().Add(3 * day)
+		runs := runJob(f, "@every 1s", RepeatConfig{})
+		for len(runs) > 0 && runs[0].Before(restarted.Add(-day)) { // it was due just before the stop
+			runs = runs[1:]
+		}
+
+		require.InDelta(f, 100+5, len(runs), 1, "the missed ones, and those of five seconds")
+		for i, due := range runs {
+			require.Equal(f, runs[0].Add(time.Duration(i)*time.Second), due)
+		}
+		require.WithinDuration(f, restarted.Add(5*time.Second), runs[len(runs)-1], 2*time.Second)
+	})
+}
+
+// The cluster that wrote the backup may have run the job since.
+func TestRepeatDoesNotCatchUpOnTheTimeBeforeARestore(t *testing.T) {
+	feature.Run(t, 1, func(f *feature.Fixture) {
+		runJob(f, "@daily", RepeatConfig{})
+		var file bytes.Buffer
+		f.OK(backup.Write(f.Ctx, f.Current(), &file, backup.Config{}))
+
+		restored := feature.Start(f.TB, 1)
+		restartLater(restored, 3*day+time.Hour)
+		f.OK(backup.Restore(f.Ctx, restored.Current(), backup.RestoreConfig{}, &file))
+		require.Equal(f, nights(3), runJob(restored, "@daily", RepeatConfig{}))
+
+		restartLater(restored, 6*day+time.Hour)
+		require.Equal(f, nights(4, 5, 6), runJob(restored, "@daily", RepeatConfig{}))
+	})
+}
+
+func TestAnItemBesideTheJobsDoesNotCatchUp(t *testing.T) {
+	feature.Run(t, 1, func(f *feature.Fixture) {
+		runJob(f, "@daily", RepeatConfig{})
+		f.Create("own", stele.TopicConfig{})
+		scheduler, err := schedule.Open(f.Ctx, f.Current(), "recurring", schedule.Config{})
+		require.NoError(f, err)
+		require.NoError(f, scheduler.Add(f.Ctx, schedule.Item{ID: "own", Topic: "own", Repeat: "@daily"}))
+
+		restartLater(f, 3*day+time.Hour)
+		runJob(f, "@daily", RepeatConfig{})
+		require.Len(f, f.Read("own"), 1)
+	})
+}
