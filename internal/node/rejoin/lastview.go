@@ -13,8 +13,9 @@ import (
 
 // lastView is what a data directory remembers of its cluster.
 type lastView struct {
-	others      []metastore.Member
-	needsOthers bool // the node is known not to be the only voter
+	members     []metastore.Member
+	others      []metastore.Member // the members without this node
+	needsOthers bool               // the node is known not to be the only voter
 }
 
 // readLastView returns the zero value if the metadata is missing or unreadable. Opening it reports the latter.
@@ -38,7 +39,8 @@ func (n *Node) readLastView(state membership.State) lastView {
 
 	alone := func(c raftlog.ConfState) bool { return slices.Equal(c.Voters, []raftlog.ReplicaID{own.Replica}) }
 	return lastView{
-		others:      slices.DeleteFunc(meta.Members, func(m metastore.Member) bool { return m.Replica == own.Replica }),
+		members:     meta.Members,
+		others:      slices.DeleteFunc(slices.Clone(meta.Members), func(m metastore.Member) bool { return m.Replica == own.Replica }),
 		needsOthers: !slices.ContainsFunc(raftlog.LogEndOf(own, meta.Applied).Confs, alone),
 	}
 }

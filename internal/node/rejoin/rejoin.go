@@ -17,6 +17,7 @@ import (
 
 	"github.com/stelelog/stele/internal/node/peers"
 	"github.com/stelelog/stele/membership"
+	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 )
@@ -34,6 +35,7 @@ type Node struct {
 	JoinerConfig func() membership.JoinerConfig // for the directory's current identity
 	Discover     func(context.Context) []string // returns addresses at which the cluster may be
 
+	OnMembers func([]metastore.Member) // is called with the members that the directory lists, before Return waits
 	OnInquiry func(why *string)        // is called with the reason while Return waits, and then with nil
 	OnJoiner  func(*membership.Joiner) // is called with each joiner of Enter
 	OnRenewed func()                   // is called when the directory has taken a new identity
@@ -47,6 +49,7 @@ func Renewed(id storage.Identity) bool { return id.Node == 0 && !id.ClusterID.Is
 func (n *Node) Return(ctx context.Context, state membership.State) (membership.JoinerConfig, error) {
 	last := n.readLastView(state)
 	if state.Belongs() {
+		n.OnMembers(last.members)
 		if err := n.renewAfter(n.inquire(ctx, last)); err != nil {
 			return membership.JoinerConfig{}, err
 		}
