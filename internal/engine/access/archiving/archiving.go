@@ -57,12 +57,17 @@ type Member struct {
 	AwaitPoint func(context.Context) error // waits until the archive has all that was committed before the call
 	Writing    func() bool                 // reports whether a write that this node has proposed has no result yet
 	Recall     func(context.Context)       // makes the workers of queues return their jobs, because the node closes
+	Ends       func() Offsets              // returns the high watermarks of the local replicas, even once they are closed
 
 	stage    atomic.Uint32
 	Frozen   atomic.Bool   // set once the node must propose no write
 	awaited  atomic.Bool   // another member waits for this one to freeze
 	freezeID atomic.Uint64 // set before Frozen
 	covered  atomic.Bool   // a final point has all that this node has acknowledged
+
+	hadWriter atomic.Bool                // ServeWriter has been called
+	stopped   atomic.Pointer[stopResult] // nil before LastPoint
+	stopEnded atomic.Bool                // LastPoint has returned
 
 	holding  atomic.Pointer[bool] // nil until the State has been read
 	excluded atomic.Pointer[status.Exclusions]

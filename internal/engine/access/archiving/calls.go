@@ -42,11 +42,15 @@ type Writer interface {
 // ServeWriter registers the node's Writer until withdraw is called. It returns false if the node
 // already has one.
 func (m *Member) ServeWriter(w Writer) (withdraw func(), ok bool) {
+	m.hadWriter.Store(true)
 	return func() { m.writer.CompareAndSwap(&w, nil) }, m.writer.CompareAndSwap(nil, &w)
 }
 
 // HasWriter reports whether the node has a Writer.
 func (m *Member) HasWriter() bool { return m.writer.Load() != nil }
+
+// HasHadWriter reports whether the node has a Writer, or has had one since it started.
+func (m *Member) HasHadWriter() bool { return m.hadWriter.Load() }
 
 // Writer returns the node's Writer, or nil.
 func (m *Member) Writer() Writer {

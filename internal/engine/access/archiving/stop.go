@@ -61,6 +61,14 @@ func (all stages) count(s stage) (n int) {
 // isMajority reports whether n members are more than half of all.
 func (all stages) isMajority(n int) bool { return 2*n > len(all) }
 
+// unfinished counts the members that were told to stop, and still have work.
+func (all stages) unfinished() int { return all.count(stopping) + all.count(overdue) }
+
+// majorityStays reports whether the cluster goes on without the members that are closing.
+func (all stages) majorityStays() bool {
+	return all.count(staying) > 0 && all.isMajority(all.count(staying)+all.unfinished())
+}
+
 // mustWait reports whether a closing member cannot decide on a final point yet. early says that the signals for
 // the others may still arrive.
 func (all stages) mustWait(early bool) bool {
@@ -82,27 +90,72 @@ func (m *Member) AnnounceStop(limit time.Duration) {
 	}
 }
 
+// Point has a point written that includes the records which this node has accepted. It takes at most step for
+// the point, and a quarter of that for those records. It does nothing once LastPoint has been called.
+func (m *Member) Point(ctx context.Context, step time.Duration) error {
+	if m.stopped.Load() != nil {
+		return nil
+	}
+	return m.flushedPoint(ctx, step)
+}
+
+func (m *Member) flushedPoint(ctx context.Context, step time.Duration) error {
+	// Accepted records are in no partition yet. They may still be delivered after an error, so CheckStop decides.
+	_ = within(ctx, step/4, func(ctx context.Context) error { return m.Flush(ctx, m.Env.Node) })
+	return within(ctx, step, m.AwaitPoint)
+}
+
+func within(ctx context.Context, limit time.Duration, f func(context.Context) error) error {
+	ctx, cancel := clock.CancelAfter(ctx, limit)
+	defer cancel()
+	return f(ctx)
+}
+
 // LastPoint has a point written before the node closes, which it then must. If all live members stop, they
-// acknowledge no write that the point lacks. An error says why the archive may lack writes.
+// acknowledge no write that the point lacks. An error says why the archive may lack writes for now, and CheckStop
+// whether that matters. Later calls only wait for the first, and return nil.
 //
 // Each of its two points gets at most step. Between them, it waits for each other member within the limit of that
 // member's AnnounceStop. hasStopped reports whether a member that does not respond has announced its stop.
 func (m *Member) LastPoint(ctx context.Context, step time.Duration, hasStopped func(storage.NodeID) bool) error {
-	m.AnnounceStop(3 * step) // for the flush, the first point and the recall
-	began := time.Now()
-	within := func(limit time.Duration, f func(context.Context) error) error {
-		ctx, cancel := clock.CancelAfter(ctx, limit)
-		defer cancel()
-		return f(ctx)
+	// This result stands if another caller closes the node meanwhile.
+	if !m.stopped.CompareAndSwap(nil, &stopResult{err: errInterrupted, last: true}) {
+		for !m.stopEnded.Load() && clock.Sleep(ctx, stagePoll, nil) == nil {
+		}
+		return nil
+	}
+	defer m.stopEnded.Store(true)
+
+	var result stopResult
+	if m.HasWriter() {
+		result = m.stopWithPoints(ctx, step, hasStopped)
+	} else {
+		result = m.stopWithoutPoints(ctx, hasStopped)
+	}
+	m.stopped.Store(&result)
+	return result.err
+}
+
+// stopWithoutPoints is LastPoint for a node whose Archiver was closed, and has then had its last point written.
+func (m *Member) stopWithoutPoints(ctx context.Context, hasStopped func(storage.NodeID) bool) stopResult {
+	if s, err := m.State(); err == nil && !s.On() {
+		return stopResult{}
 	}
 
-	// Accepted records are in no partition yet. They may still be delivered after an error, so the caller checks at the end.
-	_ = within(step/4, func(ctx context.Context) error { return m.Flush(ctx, m.Env.Node) })
+	// Of the members that stop at once, the last to set its stage sees that no majority stays.
+	m.stage.Store(uint32(closing))
+	all := m.askStages(ctx, hasStopped, map[storage.NodeID]int{})
+	return stopResult{err: errNoArchiver, last: !all.majorityStays()}
+}
+
+func (m *Member) stopWithPoints(ctx context.Context, step time.Duration, hasStopped func(storage.NodeID) bool) stopResult {
+	m.AnnounceStop(3 * step) // for the flush, the first point and the recall
+	began := time.Now()
 
 	// This point also leaves little for a final one to copy while writes wait.
-	err := within(step, m.AwaitPoint)
+	err := m.flushedPoint(ctx, step)
 	if ctx.Err() != nil {
-		return err
+		return stopResult{err: errors.Join(err, errInterrupted), last: true}
 	}
 
 	// Frozen members would refuse the jobs that Close returns, and each would lose an attempt. The other members
@@ -124,18 +177,22 @@ func (m *Member) LastPoint(ctx context.Context, step time.Duration, hasStopped f
 		}
 	}
 
-	unfinished := all.count(stopping) + all.count(overdue)
-	switch {
-	case all.count(staying) > 0 && all.isMajority(all.count(staying)+unfinished): // later points will have the remaining writes
-		return err
-	case all.count(staying) > 0:
-		return errors.Join(err, errMinority)
-	case unfinished > 0: // a freeze would refuse the results of their jobs
-		return errUnfinished
-	case err != nil && !all.isMajority(all.count(closing)): // a second point would fail too
-		return err
+	if all.majorityStays() { // later points will have the remaining writes
+		return stopResult{err: err}
 	}
-	return within(step, func(ctx context.Context) error { return m.finalPoint(ctx, all, hasStopped) })
+
+	hasMajority := all.isMajority(all.count(staying) + all.count(closing) + all.unfinished())
+	switch {
+	case all.count(staying) > 0:
+		return stopResult{err: errors.Join(err, errMinority), last: true, failed: err != nil && hasMajority}
+	case all.unfinished() > 0: // a freeze would refuse the results of their jobs
+		return stopResult{err: errors.Join(err, errUnfinished), last: true, failed: err != nil && hasMajority}
+	case err != nil && !hasMajority: // a second point would fail too
+		return stopResult{err: err, last: true}
+	}
+
+	err = within(ctx, step, func(ctx context.Context) error { return m.finalPoint(ctx, all, hasStopped) })
+	return stopResult{err: err, last: true, failed: err != nil && hasMajority}
 }
 
 // askStages asks all members for their stages. It counts in missed the polls in a row that each has left unanswered.
