@@ -350,6 +350,10 @@ func (n *Node) warnOfSkippedHandOver() {
 // Prefer [Node.Shutdown], which delivers those records. Close does not check that the others can spare the
 // node, and transfers no leadership if ctx has ended. A disposable member logs what it leaves behind.
 //
+// A node that has started an archiver has a last point written before it interrupts handlers, in at most six
+// seconds. If its stop leaves no majority and the archive may lack writes, the first call returns an error
+// with the outcome Unknown.
+//
 // Close waits for host code only until ctx ends, and then returns an error that matches
 // ctx.Err(). If an Events function or ProduceAsync callback is blocked, the node is closed
 // regardless; both may call Close themselves. If other host code is blocked, such as the logger
@@ -370,15 +374,17 @@ func (n *Node) Close(ctx context.Context) error {
 	closing, cancel := n.withoutRecall(ctx)
 	defer cancel()
 
+	n.writeLastPoint(closing)
 	n.orderly.Store(true)
 	n.beginShutdown(closing, func(p *parts) error {
 		p.topics.Internals().Env().Time.EndRest(closing) // or the idle time would count as an outage
+		defer n.checkArchived(p)
 		return p.host.Close(closing)
 	})
 	if err := n.guard.Wait(ctx, n.closed); err != nil {
 		return raftlog.Retry(fmt.Errorf("stele: the node is still closing: %w", err))
 	}
-	return errors.Join(n.result, n.awaitCallbacks(ctx))
+	return errors.Join(n.result, n.takeUnarchived(), n.awaitCallbacks(ctx))
 }
 
 // Abort stops the node like a crash, without transferring leadership or flushing. It returns

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -32,6 +33,7 @@ const (
 	stopFlags   = "-archive stops://"
 	stopTimeout = 10 * time.Second
 	mayLack     = "the archive may lack the last writes"
+	stopLacks   = "the archive may lack its last writes"
 	// writeEvery is the pause between a client's writes. It is far shorter than a point.
 	writeEvery = 40 * time.Millisecond
 )
@@ -45,6 +47,9 @@ type stoppable struct {
 	work     map[int]func() // what a node's program does once it is told to stop
 	warnings *observer.ObservedLogs
 	log      *zap.Logger
+
+	mayLose    bool         // a stop may fail because the archive lacks writes
+	unarchived atomic.Int32 // how many have
 }
 
 func slowStore(ctx context.Context, _ bucket.Request, do func() error) error {
@@ -97,7 +102,9 @@ func (s *stoppable) terminate(i int) time.Duration {
 	}
 	_ = d.handOver(nil) // no node is left to take the data
 	began := time.Now()
-	if err := d.close(nil); err != nil {
+	if err := d.close(nil); err != nil && s.mayLose && strings.Contains(err.Error(), stopLacks) {
+		s.unarchived.Add(1)
+	} else if err != nil {
 		s.Error(err)
 	}
 	return time.Since(began)
@@ -668,7 +675,10 @@ func TestMembersThatStopInTurnRefuseNoWrite(t *testing.T) {
 		l.stop()
 		require.Less(t, l.slowest, 200*time.Millisecond, "a point takes longer")
 
+		require.ErrorContains(t, s.sim.Node(1).Close(s.Ctx), stopLacks)
 		s.sim.Close(1)
+
+		s.mayLose = true
 		require.Less(t, s.terminate(0), stopTimeout/2, "it has tried a second point")
 		require.Equal(t, 2, s.warnings.FilterMessageSnippet(mayLack).Len())
 	})
@@ -752,12 +762,14 @@ func TestStopEndsWithoutTheStore(t *testing.T) {
 				s := startStoppable(t, 3, false)
 				l := s.startLoad()
 				s.store.SetFault(fault)
+				s.mayLose = true
 
 				took := s.terminateAll(100 * time.Millisecond)
 				l.stop()
 				t.Log("the stop took", took)
 				require.Less(t, took, stopTimeout)
 				require.Equal(t, 3, s.warnings.FilterMessageSnippet(mayLack).Len())
+				require.EqualValues(t, 3, s.unarchived.Load())
 			})
 		})
 	}
@@ -775,10 +787,11 @@ func TestStopWarnsOfAcceptedRecordsThatItCannotDeliver(t *testing.T) {
 	for name, test := range map[string]struct {
 		before   func(*stoppable)
 		warnings int
+		fails    bool
 	}{
 		"delivered":     {before: func(*stoppable) {}},
-		"not delivered": {before: fillOthers, warnings: 1},
-		"delivered after the flush": {before: func(s *stoppable) {
+		"not delivered": {before: fillOthers, warnings: 1, fails: true},
+		"delivered after the flush": {fails: true, before: func(s *stoppable) {
 			fillOthers(s)
 			s.work[1] = func() {
 				time.Sleep(2 * time.Second)
@@ -786,7 +799,7 @@ func TestStopWarnsOfAcceptedRecordsThatItCannotDeliver(t *testing.T) {
 				time.Sleep(8 * time.Second)
 			}
 		}},
-		"before the node is ready": {warnings: 1, before: func(s *stoppable) {
+		"before the node is ready": {warnings: 1, fails: true, before: func(s *stoppable) {
 			fillOthers(s)
 			s.daemons[0].archiver.Swap(nil).Close()
 		}},
@@ -798,7 +811,9 @@ func TestStopWarnsOfAcceptedRecordsThatItCannotDeliver(t *testing.T) {
 				_, err := s.sim.Node(0).Accept(s.Ctx, "t", stele.Record{Value: []byte("second")})
 				require.NoError(t, err)
 
+				s.mayLose = true
 				s.terminateAll(0)
+				require.Equal(t, test.fails, s.unarchived.Load() > 0)
 				require.Equal(t, test.warnings, s.warnings.FilterMessageSnippet("accepted records").Len())
 			})
 		})
@@ -812,6 +827,7 @@ func TestMemberThatKeepsStallingDoesNotHoldUpTheStop(t *testing.T) {
 		s := startStoppable(t, 3, false)
 		writer := s.writer()
 		stalling := (writer + 1) % 3
+		s.mayLose = true // the stalls can outlast a point
 
 		var running sync.WaitGroup
 		defer running.Wait()

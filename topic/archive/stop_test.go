@@ -1,0 +1,194 @@
+package archive
+
+import (
+	"context"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/bucket"
+	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/longtest"
+)
+
+// rarely leaves all points to the test and to the stops.
+var rarely = Config{Every: time.Hour}
+
+const mayLack = "may lack"
+
+// stop closes node i, and returns how long that took.
+func (s *site) stop(i int) (time.Duration, error) {
+	began := time.Now()
+	err := s.Node(i).Close(s.Ctx)
+	s.Kill(i)
+	return time.Since(began), err
+}
+
+func TestACleanStopOfOneNodeWritesALastPoint(t *testing.T) {
+	for name, stop := range map[string]func(*site) error{
+		"Shutdown": func(s *site) error { return s.Current().Shutdown(s.Ctx) },
+		"Close":    func(s *site) error { return s.Current().Close(s.Ctx) },
+		"Close after a signal": func(s *site) error {
+			ctx, cancel := context.WithCancel(s.Ctx)
+			cancel()
+			_ = s.Current().Close(ctx) // it does not wait for the end
+			return s.Current().Close(s.Ctx)
+		},
+		"the archiver first": func(s *site) error {
+			s.archivers[0].Close()
+			return s.Current().Close(s.Ctx)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, 1, rarely, func(s *site) {
+				s.put("written")
+				s.OK(s.Current().Accept(s.Ctx, "t", feature.Words("accepted")...))
+
+				began := time.Now()
+				require.NoError(s, stop(s))
+				require.Less(s, time.Since(began), time.Second)
+				require.Equal(s, "written accepted", s.scanned(Query{}, "t"))
+			})
+		})
+	}
+}
+
+func TestAStopThatCannotArchiveAWriteSaysSo(t *testing.T) {
+	hangs := func(ctx context.Context, _ bucket.Request, _ func() error) error {
+		<-ctx.Done()
+		return ctx.Err()
+	}
+
+	for name, before := range map[string]func(*site){
+		"the store is down":      func(s *site) { s.store.SetFault(bucket.Down) },
+		"the store hangs":        func(s *site) { s.store.SetFault(hangs) },
+		"the archiver is closed": func(s *site) { s.archivers[0].Close() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, 1, rarely, func(s *site) {
+				before(s)
+				s.put("written")
+
+				took, err := s.stop(0)
+				require.ErrorContains(s, err, mayLack)
+				require.Equal(s, stele.OutcomeUnknown, stele.OutcomeOf(err))
+				require.Less(s, took, 5*time.Second, "two points of two seconds each")
+			})
+		})
+	}
+}
+
+func TestAStopAfterDisableNeedsNoPoint(t *testing.T) {
+	run(t, 1, rarely, func(s *site) {
+		s.archivers[0].Close()
+		require.NoError(s, Disable(s.Ctx, s.Current()))
+		s.put("written")
+
+		took, err := s.stop(0)
+		require.NoError(s, err)
+		require.Less(s, took, 100*time.Millisecond)
+	})
+}
+
+func TestMembersThatStopTogetherOrInTurnWriteALastPoint(t *testing.T) {
+	for _, apart := range []time.Duration{0, 10 * time.Second} {
+		t.Run(apart.String(), func(t *testing.T) {
+			longtest.SkipSlow(t)
+			run(t, 3, rarely, func(s *site) {
+				s.Use(s.Node(2))
+				s.put("first")
+
+				var stopping sync.WaitGroup
+				for i := range 3 {
+					node := s.Node(i)
+					stopping.Go(func() { assert.NoError(t, node.Close(s.Ctx), "node %d", i) })
+					time.Sleep(apart)
+					if i == 0 && apart > 0 {
+						s.put("second")
+					}
+				}
+				stopping.Wait()
+
+				want := "first"
+				if apart > 0 {
+					want += " second"
+				}
+				require.Equal(s, want, s.scanned(Query{}, "t"))
+			})
+		})
+	}
+}
+
+// startWriter writes through the current node until the returned function is called, or a write fails. That
+// function returns the acknowledged values, and the time of the slowest write.
+func (s *site) startWriter() (stop func() ([]string, time.Duration)) {
+	producer, err := s.Current().NewProducer(stele.ProducerConfig{})
+	require.NoError(s, err)
+
+	ctx, cancel := context.WithCancel(s.Ctx)
+	var values []string
+	var slowest time.Duration
+	var writing sync.WaitGroup
+	writing.Go(func() {
+		for ctx.Err() == nil {
+			value := feature.Count(len(values), 1)
+			began := time.Now()
+			_, err := producer.Produce(ctx, "t", feature.Words(value)...)
+			slowest = max(slowest, time.Since(began))
+			if err != nil {
+				return
+			}
+
+			values = append(values, value)
+			time.Sleep(40 * time.Millisecond)
+		}
+	})
+
+	return func() ([]string, time.Duration) {
+		cancel()
+		writing.Wait()
+		return values, slowest
+	}
+}
+
+func TestAStopThatLeavesAMajorityPausesNoWriter(t *testing.T) {
+	longtest.SkipSlow(t)
+	run(t, 3, rarely, func(s *site) {
+		writer := s.writer()
+		s.Use(s.Node((writer + 1) % 3))
+		s.store.SetFault(bucket.Down)
+		stopWriter := s.startWriter()
+
+		took, err := s.stop(writer)
+		require.NoError(s, err, "later points will have the writes")
+		require.Less(s, took, 3*time.Second, "one point of two seconds")
+
+		time.Sleep(time.Second)
+		values, slowest := stopWriter()
+		require.NotEmpty(s, values)
+		require.Less(s, slowest, 200*time.Millisecond)
+	})
+}
+
+func TestAStopThatEndsTheMajorityBesideAWriterSaysSo(t *testing.T) {
+	longtest.SkipSlow(t)
+	run(t, 3, rarely, func(s *site) {
+		s.Use(s.Node(2))
+		_, err := s.stop(0)
+		require.NoError(s, err)
+		time.Sleep(5 * time.Second)
+
+		stopWriter := s.startWriter()
+		time.Sleep(100 * time.Millisecond)
+		_, err = s.stop(1)
+		values, _ := stopWriter()
+
+		require.Less(s, len(strings.Fields(s.scanned(Query{}, "t"))), len(values))
+		require.ErrorContains(s, err, mayLack)
+	})
+}
