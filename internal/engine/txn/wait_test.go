@@ -67,22 +67,26 @@ func TestALaterWriteFollowsACommit(t *testing.T) {
 }
 
 // Property: T5
-func TestSharedCommitsOfTwoNodesKeepTheOrderOfTheirCalls(t *testing.T) {
+func TestASharedCommitHasArrivedEvenIfItsNodeCrashesAtOnce(t *testing.T) {
 	run(t, 3, func(f *fixture) {
-		pools := []*pool{f.pool()}
-		f.Via = 1
-		pools = append(pools, f.pool())
-
-		const calls = 20
-		for i := range calls {
-			p := pools[i%2]
-			write := func(topic string) func() {
-				return func() { assert.NoError(t, feature.ErrOf(p.write(f.Ctx, topic, 0, feature.Words(strconv.Itoa(i))...))) }
-			}
-			p.together(write("a"), write("b"))
+		// Only the coordinator's leader crashes, so that the next call need not wait for an election.
+		survivor := f.Leader("a", 0)
+		f.Via = (survivor + 1) % 3
+		if f.Via == f.MetadataLeader() {
+			f.Via = (survivor + 2) % 3
 		}
 
-		f.requireOutput(feature.Count(0, calls))
+		first := f.pool()
+		f.OK(first.write(f.Ctx, "b", 0, feature.Words("x")...))
+		time.Sleep(time.Second) // for the coordinators' elections
+
+		write := func() { assert.NoError(t, feature.ErrOf(first.write(f.Ctx, "a", 0, feature.Words("placed")...))) }
+		first.together(write, write)
+		f.Kill(f.Via)
+
+		f.Via = survivor
+		f.OK(f.pool().write(f.Ctx, "a", 0, feature.Words("canceled")...))
+		f.Equal("placed placed canceled", f.Text("a"))
 	})
 }
 
