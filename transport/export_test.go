@@ -1,9 +1,14 @@
 package transport
 
 // Hello returns the first message of a dialer without a secret.
-func Hello(p Peer) []byte { return appendHandshake(nil, msgHello, laneCalls, appendPeer(nil, p)) }
+func Hello(p Peer) []byte {
+	return appendHandshake(nil, baseVersion, msgHello, laneCalls, appendPeer(nil, p))
+}
 
-// HandshakeMessage returns a handshake message of any kind.
+// OfferOnlyVersion1 gives a transport the handshake of release 0.13.0. It must precede Start.
+func OfferOnlyVersion1(t *TCP) { t.newestVersion = baseVersion }
+
+// HandshakeMessage returns a handshake message of any kind, from a side that offers only version 1.
 func HandshakeMessage(kind byte, body []byte) []byte {
-	return appendHandshake(nil, handshakeKind(kind), laneCalls, body)
+	return appendHandshake(nil, baseVersion, handshakeKind(kind), laneCalls, body)
 }

@@ -29,14 +29,14 @@ func samples() []struct {
 		Cluster: "orders", Name: "orders-1", ClusterID: [16]byte{0: 0xc1, 15: 0xd1}, Node: 3, Epoch: 1, Process: 0x0102030405060708,
 	}}
 	body := appendPeer(nil, me)
-	sealed := secretHandshake(body)
+	sealed := secretHandshake(baseVersion, body)
 	return []struct {
 		name string
 		b    []byte
 	}{
-		{"hello", appendHandshake(nil, msgHello, lane(Append), body)},
-		{"welcome", appendHandshake(nil, msgWelcome, laneCalls, body)},
-		{"refuse", appendHandshake(nil, msgRefuse, 0, []byte{byte(RefusedClusterID)})},
+		{"hello", appendHandshake(nil, baseVersion, msgHello, lane(Append), body)},
+		{"welcome", appendHandshake(nil, baseVersion, msgWelcome, laneCalls, body)},
+		{"refuse", appendHandshake(nil, baseVersion, msgRefuse, 0, []byte{byte(RefusedClusterID)})},
 		{"knock", sealed[0]},
 		{"challenge", sealed[1]},
 		{"proof", sealed[2]},
@@ -67,12 +67,12 @@ const handshakeSamples = 9
 
 // secretHandshake returns the messages of a handshake with a secret, using fixed nonces and
 // binding.
-func secretHandshake(identity []byte) [][]byte {
+func secretHandshake(version uint8, identity []byte) [][]byte {
 	s := newAuthenticator([]byte("the secret of the golden file"), "orders")
 	s.binding = [32]byte(bytes.Repeat([]byte{0xb1}, 32))
 	var all [][]byte
 	say := func(kind handshakeKind, body []byte) {
-		b := appendHandshake(nil, kind, lane(Append), body)
+		b := appendHandshake(nil, version, kind, lane(Append), body)
 		s.transcript = append(s.transcript, b...)
 		all = append(all, b)
 	}
@@ -85,20 +85,35 @@ func secretHandshake(identity []byte) [][]byte {
 	return all
 }
 
-const golden = "testdata/wire-v1.golden"
-
 // The encoding of version 1 must not change, so that different releases can communicate.
 func TestWireGolden(t *testing.T) {
 	var now strings.Builder
 	for _, s := range samples() {
 		fmt.Fprintf(&now, "%s %s\n", s.name, hex.EncodeToString(s.b))
 	}
-	if *rewrite {
-		require.NoError(t, os.WriteFile(golden, []byte(now.String()), 0o644))
+	requireGolden(t, "testdata/wire-v1.golden", now.String())
+}
+
+// The messages of version 2 must not change either. All but the first two travel in TLS records.
+func TestEncryptingHandshakeGolden(t *testing.T) {
+	names := []string{"knock", "challenge", "proof", "counterproof", "hello-sealed", "welcome-sealed"}
+	identity := samples()[0].b[handshakeHeaderSize:]
+
+	var now strings.Builder
+	for i, message := range secretHandshake(encryptingVersion, identity) {
+		fmt.Fprintf(&now, "%s %x\n", names[i], message)
 	}
-	want, err := os.ReadFile(golden)
+	requireGolden(t, "testdata/wire-v2.golden", now.String())
+}
+
+func requireGolden(t *testing.T, path, now string) {
+	t.Helper()
+	if *rewrite {
+		require.NoError(t, os.WriteFile(path, []byte(now), 0o644))
+	}
+	want, err := os.ReadFile(path)
 	require.NoError(t, err)
-	require.Equal(t, string(want), now.String())
+	require.Equal(t, string(want), now)
 }
 
 func TestWireRoundTrip(t *testing.T) {
@@ -154,6 +169,7 @@ func FuzzGreeting(f *testing.F) {
 	for _, s := range samples()[:handshakeSamples] {
 		f.Add(s.b)
 	}
+	f.Add(secretHandshake(encryptingVersion, nil)[0])
 	f.Add([]byte("GET / HTTP/1.1\r\n\r\n"))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		r := bytes.NewReader(b)
@@ -162,8 +178,8 @@ func FuzzGreeting(f *testing.F) {
 			return
 		}
 		require.LessOrEqual(t, len(body), len(b))
-		if g.newest == protocolVersion && g.oldest == protocolVersion {
-			require.Equal(t, b[:len(b)-r.Len()], appendHandshake(nil, g.kind, g.lane, body))
+		if g.oldest == baseVersion {
+			require.Equal(t, b[:len(b)-r.Len()], appendHandshake(nil, g.newest, g.kind, g.lane, body))
 		}
 		if p, err := decodePeer(body); err == nil {
 			require.Equal(t, body, appendPeer(nil, p))

@@ -40,6 +40,22 @@ import (
 // and all from one side the same versions. A peer that sends no valid handshake message gets no
 // response.
 //
+// Version 2 has the same messages and frames as version 1. It adds a TLS 1.3 session, in which the
+// dialer is the client, right after the challenge:
+//
+//	 0         46
+//	+---------+---------------+-------------------------------------+
+//	| knock   | TLS handshake | TLS records: proof, hello, frames   |  dialer
+//	+---------+---------------+-------------------------------------+
+//
+//	 0           46
+//	+-----------+---------------+--------------------------------------------+
+//	| challenge | TLS handshake | TLS records: counterproof, welcome, frames |  acceptor
+//	+-----------+---------------+--------------------------------------------+
+//
+// A side offers version 2 only if it has a join secret and the connection has no TLS of the
+// transport yet; see secret_tls.go. Releases up to 0.13.0 never offer it.
+//
 // An identity is
 //
 //	 0            16       24       32        40
@@ -49,7 +65,8 @@ import (
 //	+------------+--------+--------+---------+---------+--------+---------+
 
 const (
-	protocolVersion = 1 // the only supported version
+	baseVersion       = 1 // every side supports it
+	encryptingVersion = 2
 
 	handshakeHeaderSize = 14
 	// maxHandshakeBody is the size of an identity (40 fixed bytes and three short strings) plus
@@ -101,15 +118,16 @@ type handshakeHeader struct {
 	raw            [handshakeHeaderSize]byte
 }
 
-// compatible reports whether the sender supports this side's protocol version.
+// compatible reports whether the sender supports the version that this side always offers.
 func (g handshakeHeader) compatible() bool {
-	return g.oldest <= protocolVersion && g.newest >= protocolVersion
+	return g.oldest <= baseVersion && g.newest >= baseVersion
 }
 
-func appendHandshake(dst []byte, kind handshakeKind, l lane, body []byte) []byte {
+// appendHandshake appends a message of a side that offers the versions up to newest.
+func appendHandshake(dst []byte, newest uint8, kind handshakeKind, l lane, body []byte) []byte {
 	start := len(dst)
 	dst = append(dst, magic[:]...)
-	dst = append(dst, protocolVersion, protocolVersion, byte(kind), byte(l))
+	dst = append(dst, newest, baseVersion, byte(kind), byte(l))
 	dst = binary.LittleEndian.AppendUint16(dst, uint16(len(body)))
 	sum := codec.UpdateChecksum(codec.Checksum(dst[start:]), body)
 	dst = binary.LittleEndian.AppendUint32(dst, sum)

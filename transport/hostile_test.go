@@ -115,7 +115,7 @@ func TestTCPHostilePeers(t *testing.T) {
 		"secret, hello without proof":  {node: secret, says: hello, hears: 15},
 		"secret, hello in its place":   {node: secret, says: append(bytes.Clone(knock), hello...), hears: 46},
 		"secret, wrong proof":          {node: secret, says: append(bytes.Clone(knock), proof...), hears: 46 + 15},
-		"secret, replayed handshake":   {node: secret, replay: secret, hears: 46 + 15},
+		"secret, replayed handshake":   {node: secret, replay: secret, hears: 46},
 		"secret, plain one replayed":   {node: secret, says: append(bytes.Clone(knock), wire(t, "hello-sealed")...), hears: 46},
 
 		"TLS, http":                     {node: mutual, says: []byte("GET / HTTP/1.1\r\nHost: x\r\n\r\n")},

@@ -101,7 +101,8 @@ func TestTCPSecretOverCustomTLS(t *testing.T) {
 	}
 }
 
-// A man in the middle that relays the proofs cannot alter either side's identity.
+// Even on the clear connection of an older peer, a man in the middle that relays the proofs cannot
+// alter either side's identity.
 //
 // Property: J16
 func TestTCPSecretAuthenticatesIdentities(t *testing.T) {
@@ -110,13 +111,14 @@ func TestTCPSecretAuthenticatesIdentities(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p := newPipes()
 				a, b := p.tcp(t, "a:1", withSecret), p.tcp(t, "b:1", withSecret)
+				transport.OfferOnlyVersion1(a)
 				start(t, a, "alice", &host{})
 				start(t, b, "alibi", &host{})
 				startProxy(t, p, "b:1", func(g []byte) []byte {
 					if g[6] != kind {
 						return g
 					}
-					return transport.HandshakeMessage(kind, bytes.ReplaceAll(g[14:], []byte("ali"), []byte("eve")))
+					return withChecksum(append(g[:14:14], bytes.ReplaceAll(g[14:], []byte("ali"), []byte("eve"))...))
 				})
 				_, err := a.Call(t.Context(), "middle:1", "m", nil)
 				if kind == 0 {
@@ -132,8 +134,8 @@ func TestTCPSecretAuthenticatesIdentities(t *testing.T) {
 	}
 }
 
-// A man in the middle that relays the proofs cannot alter the lane or protocol version in any
-// handshake message.
+// Even on the clear connection of an older peer, a man in the middle that relays the proofs cannot
+// alter the lane or protocol version in any handshake message.
 //
 // Property: J16
 func TestTCPSecretAuthenticatesHeaders(t *testing.T) {
@@ -150,6 +152,8 @@ func TestTCPSecretAuthenticatesHeaders(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p := newPipes()
 				a, b := p.tcp(t, "a:1", withSecret), p.tcp(t, "b:1", withSecret)
+				transport.OfferOnlyVersion1(a)
+				transport.OfferOnlyVersion1(b)
 				start(t, a, "a", &host{})
 				start(t, b, "b", &host{})
 				startProxy(t, p, "b:1", func(g []byte) []byte {
@@ -157,8 +161,7 @@ func TestTCPSecretAuthenticatesHeaders(t *testing.T) {
 						return g
 					}
 					g[c.at]++
-					binary.LittleEndian.PutUint32(g[10:], crc32.Update(crc32.Checksum(g[:10], castagnoli), castagnoli, g[14:]))
-					return g
+					return withChecksum(g)
 				})
 				_, err := a.Call(t.Context(), "middle:1", "m", nil)
 				require.ErrorIs(t, err, transport.ErrUnreachable)
@@ -173,6 +176,12 @@ func TestTCPSecretAuthenticatesHeaders(t *testing.T) {
 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+
+// withChecksum corrects the checksum of a changed handshake message.
+func withChecksum(g []byte) []byte {
+	binary.LittleEndian.PutUint32(g[10:], crc32.Update(crc32.Checksum(g[:10], castagnoli), castagnoli, g[14:]))
+	return g
+}
 
 // startProxy accepts one connection at middle:1 and relays it to an address, applying change to
 // each handshake message.

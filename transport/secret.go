@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"context"
 	"crypto/hmac"
 	"crypto/rand"
 	"crypto/sha256"
@@ -14,6 +15,7 @@ import (
 //	dialer                                     acceptor
 //	   | -- knock         32 random bytes -------> |
 //	   | <- challenge     32 random bytes -------- |
+//	   | <======== TLS handshake, in version 2 ==> |   encrypts all that follows
 //	   | -- proof         MAC -------------------> |   on mismatch: rejected silently
 //	   | <- counterproof  MAC -------------------- |
 //	   | -- hello         identity, MAC ---------> |   then checked as without a secret
@@ -32,9 +34,9 @@ import (
 // An acceptor with several secrets tries each on the proof. A dialer with several tries one per
 // connection.
 //
-// The binding ties the MAC to the TLS session if the transport created one (RFC 9266).
-// Otherwise it is zero, even if the application's Dialer and Listener use TLS. A man in the
-// middle can then relay the handshake and alter the traffic after it.
+// The binding ties the MAC to the transport's TLS session (RFC 9266); see secret_tls.go. It is
+// zero if there is none, because the peer offers only version 1. A man in the middle can then
+// relay the handshake and alter the traffic after it.
 
 const (
 	// MinSecret and MaxSecret bound the length of a join secret, in bytes.
@@ -138,12 +140,15 @@ func newNonce() []byte {
 }
 
 // knock runs the dialer's side of the join secret handshake.
-func (c *conn) knock() error {
+func (c *conn) knock(ctx context.Context) error {
 	s := c.auth
 	if err := c.sendHandshake(msgKnock, newNonce()); err != nil {
 		return err
 	}
 	if _, err := c.recvHandshakeSized(msgChallenge, nonceSize); err != nil {
+		return err
+	}
+	if err := c.encrypt(ctx); err != nil {
 		return err
 	}
 
@@ -164,6 +169,10 @@ func (c *conn) challenge(secrets []secret) error {
 	if err := c.sendHandshake(msgChallenge, newNonce()); err != nil {
 		return err
 	}
+	if err := c.encrypt(c.t.ctx); err != nil {
+		return err
+	}
+
 	proof, err := c.recvHandshakeSized(msgProof, macSize)
 	if err != nil {
 		return err

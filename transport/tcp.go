@@ -3,6 +3,7 @@ package transport
 import (
 	"bytes"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"net"
@@ -36,6 +37,9 @@ type TCP struct {
 	callIDs  atomic.Uint64
 	stats    counters
 
+	newestVersion uint8                            // of the protocol; tests lower it to act as an older release
+	anonymous     func() (*tls.Certificate, error) // for the sessions of a join secret; made at its first use
+
 	slowPaths  slowPaths
 	rejections rejections
 
@@ -67,6 +71,8 @@ func NewTCP(cfg TCPConfig) (*TCP, error) {
 	}
 
 	t := &TCP{cfg: new(cfg), refusals: newRefusalLog(cfg.Logger), notices: newRefusalLog(cfg.Logger)}
+	t.newestVersion = encryptingVersion
+	t.anonymous = sync.OnceValues(newAnonymousCertificate)
 	t.roster = roster{t: t, byNode: make(map[nodeName]*presence)}
 	t.ctx, t.cancel = context.WithCancel(context.Background())
 	t.links.m = make(map[linkTo]*link)

@@ -36,7 +36,7 @@ var (
 // accepting goroutine or a stream) waits for both.
 type conn struct {
 	t      *TCP
-	wire   net.Conn // TLS if configured
+	wire   net.Conn // the TLS session, if there is one
 	under  net.Conn // the raw connection; closing wire could block on the peer
 	br     *bufio.Reader
 	lane   lane
@@ -52,6 +52,7 @@ type conn struct {
 	// auth is nil without a join secret and after the handshake. expected is the node name
 	// for the dialed address, if known.
 	auth         *authenticator
+	offered      uint8  // the newest protocol version in this side's handshake messages
 	proof        *proof // a pointer, so that fmt does not print its secret with a TCP
 	quota        *quota // nil unless the peer has a user
 	intake       intake // owned by the reader
@@ -83,7 +84,7 @@ type conn struct {
 }
 
 func (t *TCP) newConn(wire, under net.Conn) *conn {
-	c := &conn{t: t, wire: wire, under: under, proof: new(proof)}
+	c := &conn{t: t, wire: wire, under: under, offered: baseVersion, proof: new(proof)}
 	c.ctx, c.cancel = context.WithCancelCause(quiet.WithConnection(context.Background(), (*quietConn)(c)))
 	c.br = bufio.NewReaderSize((*metered)(c), readBuffer)
 	return c

@@ -12,7 +12,7 @@ import (
 
 // sendHandshake writes a handshake message and, with a join secret, adds it to the transcript.
 func (c *conn) sendHandshake(kind handshakeKind, body []byte) error {
-	b := appendHandshake(nil, kind, c.lane, body)
+	b := appendHandshake(nil, c.offered, kind, c.lane, body)
 	if c.auth != nil {
 		c.auth.transcript = append(c.auth.transcript, b...)
 	}
@@ -50,19 +50,19 @@ func (c *conn) recvHandshakeSized(kind handshakeKind, size int) ([]byte, error) 
 	return body, err
 }
 
-// initAuth sets up the authenticator if there is a join secret. Any TLS handshake must be
-// complete.
+// initAuth sets up the authenticator if there is a join secret, and offers to encrypt a connection
+// without TLS. Any TLS handshake must be complete.
 func (c *conn) initAuth(secret []byte) error {
 	if secret == nil {
 		return nil
 	}
 	c.auth = newAuthenticator(secret, c.t.self.Load().Cluster)
 
-	tc, ok := c.wire.(*tls.Conn)
-	if !ok || c.wire == c.under {
-		return nil // no TLS, or the application's own, which may end before the peer
+	if !c.encrypted() {
+		c.offered = c.t.newestVersion
+		return nil
 	}
-	if err := c.auth.bind(tc); err != nil {
+	if err := c.auth.bind(c.wire.(*tls.Conn)); err != nil {
 		return fmt.Errorf("bind the join secret to TLS: %w", err)
 	}
 	return nil
@@ -259,7 +259,7 @@ func (c *conn) admitOutbound(ctx context.Context, addr string) error {
 		return err
 	}
 	if c.auth != nil {
-		if err := c.knock(); err != nil {
+		if err := c.knock(ctx); err != nil {
 			return err
 		}
 	}

@@ -1,8 +1,13 @@
 package transport
 
 import (
+	"bytes"
+	"crypto/tls"
+	"encoding/binary"
 	"fmt"
+	"io"
 	"net"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -85,52 +90,95 @@ func TestRefusalLogIsBounded(t *testing.T) {
 	require.Equal(t, 1, logs.FilterMessageSnippet("too many refused peers").Len())
 }
 
-// scripted is a connection whose peer sends fixed bytes.
+// scripted is a connection whose peer sends fixed bytes, and then hangs up.
 type scripted struct {
 	net.Conn
-	says []byte
-	sent int
+	says io.Reader
+	sent []byte
 }
 
-func (s *scripted) Read(b []byte) (int, error) {
-	if len(s.says) == 0 {
-		return 0, net.ErrClosed
+func (s *scripted) Read(b []byte) (int, error) { return s.says.Read(b) }
+func (s *scripted) RemoteAddr() net.Addr       { return &from{addr: "10.0.0.1:1"} }
+func (s *scripted) Close() error               { return nil }
+
+func (s *scripted) Write(b []byte) (int, error) {
+	s.sent = append(s.sent, b...)
+	return len(b), nil
+}
+
+// handshakeWith runs one side of a handshake with a secret against a script.
+func handshakeWith(t *testing.T, says io.Reader, dials bool) (sent []byte, err error) {
+	tr, err := NewTCP(TCPConfig{Secret: []byte("the secret of the golden file")})
+	require.NoError(t, err)
+	tr.self.Store(newSelf("a:1", Identity{Cluster: "orders", Name: "n1"}))
+
+	wire := &scripted{says: says}
+	if dials {
+		_, err = tr.handshakeOutbound(t.Context(), wire, linkTo{addr: "a:1", lane: laneCalls}, tr.currentSecrets()[0])
+	} else {
+		_, err = tr.handshakeInbound(wire)
 	}
-	n := copy(b, s.says)
-	s.says = s.says[n:]
-	return n, nil
+	return wire.sent, err
 }
 
-func (s *scripted) Write(b []byte) (int, error) { s.sent += len(b); return len(b), nil }
-func (s *scripted) RemoteAddr() net.Addr        { return &from{addr: "10.0.0.1:1"} }
-func (s *scripted) Close() error                { return nil }
+// nonceMessageSize is the size of a knock or a challenge.
+const nonceMessageSize = handshakeHeaderSize + nonceSize
 
-// Arbitrary input never passes as a proof, in either role, and the response has one of a few
-// lengths that disclose nothing.
+// Arbitrary input never passes as a proof, in either role. The response has one of a few lengths that disclose
+// nothing, or continues with TLS records alone if the peer has offered to encrypt.
 //
 // Property: J16, S11
 func FuzzSecretHandshake(f *testing.F) {
-	all := secretHandshake(appendPeer(nil, Peer{Identity: Identity{Cluster: "orders", Name: "x"}}))
-	for dialer := range 2 {
-		var script []byte
-		for i := dialer; i < len(all); i += 2 {
-			script = append(script, all[i]...)
-			f.Add(script, dialer == 1)
+	identity := appendPeer(nil, Peer{Identity: Identity{Cluster: "orders", Name: "x"}})
+	for _, version := range []uint8{baseVersion, encryptingVersion} {
+		all := secretHandshake(version, identity)
+		for dialer := range 2 {
+			var script []byte
+			for i := dialer; i < len(all); i += 2 {
+				script = append(script, all[i]...)
+				f.Add(script, dialer == 1)
+			}
 		}
 	}
 	f.Add(samples()[0].b, false)
+
+	clientHello := &scripted{says: bytes.NewReader(nil)}
+	require.Error(f, tls.Client(clientHello, &tls.Config{InsecureSkipVerify: true}).Handshake())
+	f.Add(append(secretHandshake(encryptingVersion, identity)[0], clientHello.sent...), false)
+
 	f.Fuzz(func(t *testing.T, says []byte, dials bool) {
-		tr, err := NewTCP(TCPConfig{Secret: []byte("the secret of the golden file")})
-		require.NoError(t, err)
-		tr.self.Store(newSelf("a:1", Identity{Cluster: "orders", Name: "n1"}))
-		wire := &scripted{says: says}
-		if dials {
-			_, err = tr.handshakeOutbound(t.Context(), wire, linkTo{addr: "a:1", lane: laneCalls}, tr.currentSecrets()[0])
-			require.Contains(t, []int{46, 92}, wire.sent)
-		} else {
-			_, err = tr.handshakeInbound(wire)
-			require.Contains(t, []int{0, 15, 46, 61}, wire.sent)
-		}
+		// The first message arrives by itself, as from a peer that waits for the response.
+		first := says[:min(len(says), nonceMessageSize)]
+		sent, err := handshakeWith(t, io.MultiReader(bytes.NewReader(first), bytes.NewReader(says[len(first):])), dials)
 		require.Error(t, err)
+
+		g, _, err := readHandshake(bytes.NewReader(first))
+		switch offersTLS := err == nil && g.newest >= encryptingVersion; {
+		case offersTLS && len(sent) > nonceMessageSize:
+			requireTLSRecords(t, sent[nonceMessageSize:])
+		case dials:
+			require.Contains(t, []int{46, 92}, len(sent))
+		default:
+			require.Contains(t, []int{0, 15, 46, 61}, len(sent))
+		}
 	})
+}
+
+// requireTLSRecords checks that b is a series of whole records, each with a type, a version and a length.
+func requireTLSRecords(t *testing.T, b []byte) {
+	for len(b) > 0 {
+		require.GreaterOrEqual(t, len(b), 5)
+		require.Contains(t, []byte{20, 21, 22, 23}, b[0])
+		size := 5 + int(binary.BigEndian.Uint16(b[3:]))
+		require.LessOrEqual(t, size, len(b))
+		b = b[size:]
+	}
+}
+
+func TestClearTextBehindAnOfferToEncryptIsRefused(t *testing.T) {
+	all := secretHandshake(encryptingVersion, nil)
+	for i, dials := range []bool{false, true} {
+		_, err := handshakeWith(t, bytes.NewReader(slices.Concat(all[i], all[i+2])), dials)
+		require.ErrorContains(t, err, "data before TLS")
+	}
 }

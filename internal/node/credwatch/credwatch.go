@@ -1,5 +1,5 @@
 // Package credwatch reports the problems of a node's own credentials: certificates that run out, reloads that
-// keep failing, and a port that needs none.
+// keep failing, a port that needs none, and peers whose traffic a secret does not encrypt.
 //
 // It never calls the host's TLS.Load or LoadSecrets on its own, but observes the transport's calls. It reads the
 // files of TLS itself, and drives the reloads of the API's credentials.
