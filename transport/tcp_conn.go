@@ -103,8 +103,9 @@ func (m *metered) Read(b []byte) (int, error) {
 	m.reading.Store(false)
 	m.reads.Add(1)
 
-	if m.arrival.begun {
-		(*conn)(m).noteArrival(n)
+	// The bytes of a TLS session were counted on arrival; see noteCiphertext.
+	if c := (*conn)(m); c.arrival.begun && !c.encrypted() {
+		c.noteArrival(n)
 	}
 	return n, err
 }

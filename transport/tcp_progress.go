@@ -75,6 +75,20 @@ func (c *conn) noteArrival(n int) {
 	}
 }
 
+// noteCiphertext accounts for n bytes below TLS. A record of 16 KiB yields nothing until it is complete, which on a thin
+// link takes longer than the timeouts.
+func (c *conn) noteCiphertext(n int) {
+	c.reads.Add(1)
+
+	switch {
+	case c.lane == laneStream: // it has no receipts; see awaitFrame
+	case c.arrival.begun:
+		c.noteArrival(n)
+	default:
+		c.arrival = arrival{begun: true, since: time.Now()}
+	}
+}
+
 // notePing handles a ping, which may be a receipt.
 func (c *conn) notePing(payload []byte) {
 	if rate, ok := decodeReceipt(payload); ok {

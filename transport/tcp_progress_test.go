@@ -33,7 +33,7 @@ type linked struct {
 	network pipenet.Network
 }
 
-// onLink runs f with and without TLS.
+// onLink runs f without a credential, with TLS and with a secret.
 func onLink(t *testing.T, link pipenet.Link, f func(*linked)) {
 	public, key, err := ed25519.GenerateKey(nil)
 	require.NoError(t, err)
@@ -41,7 +41,7 @@ func onLink(t *testing.T, link pipenet.Link, f func(*linked)) {
 	require.NoError(t, err)
 	secure := &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}, InsecureSkipVerify: true}
 
-	for _, config := range []*tls.Config{nil, secure} {
+	for _, credential := range []transport.TCPConfig{{}, {ServerTLS: secure, ClientTLS: secure}, {Secret: joinSecret}} {
 		synctest.Test(t, func(t *testing.T) {
 			t.Cleanup(func() { time.Sleep(time.Minute) }) // for the packets that are still on the link
 			start := func(name string, cfg transport.TCPConfig) *transport.TCP {
@@ -54,8 +54,8 @@ func onLink(t *testing.T, link pipenet.Link, f func(*linked)) {
 
 			l := &linked{T: t}
 			l.network.SetLink("c", link)
-			start("m", transport.TCPConfig{Listener: l.network.Listen("m"), ServerTLS: config})
-			l.client = start("c", transport.TCPConfig{Dialer: l.network.DialFrom("c"), ClientTLS: config})
+			start("m", transport.TCPConfig{Listener: l.network.Listen("m"), ServerTLS: credential.ServerTLS, Secret: credential.Secret})
+			l.client = start("c", transport.TCPConfig{Dialer: l.network.DialFrom("c"), ClientTLS: credential.ClientTLS, Secret: credential.Secret})
 			require.NoError(t, l.call(t.Context(), 0, 0))
 			f(l)
 		})
@@ -158,5 +158,17 @@ func TestAFastLinkCarriesNoReceipts(t *testing.T) {
 			time.Sleep(time.Second)
 		}
 		require.Zero(l, reports.Load())
+	})
+}
+
+// A TLS record yields nothing until it is complete, which takes 8 s on this link.
+func TestASlowFrameOutlastsTimeoutsWithinOneTLSRecord(t *testing.T) {
+	crawling := pipenet.Link{Delay: 100 * time.Millisecond, BitsPerSecond: 16_000, PacketBytes: 1460}
+	onLink(t, crawling, func(l *linked) {
+		for range 2 { // the first records of a session are small
+			require.NoError(l, l.call(l.patient(), 100_000, 0))
+			require.NoError(l, l.call(l.patient(), 0, 100_000))
+		}
+		require.Zero(l, l.client.Stats().Reconnects)
 	})
 }

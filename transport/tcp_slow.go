@@ -93,13 +93,16 @@ func (w *watchedConn) Write(p []byte) (int, error) {
 	return w.Conn.Write(p)
 }
 
-// release ends the reports. It must precede the goroutines that read and write c.
+// release ends the reports of the handshake. It must precede the goroutines that read and write c.
 func (w *watchedConn) release(c *conn) {
-	w.onRead = nil
 	w.onWrite = nil
-	if c.wire == net.Conn(w) {
-		c.wire = w.Conn // only a bare socket writes several buffers in one system call
+	if c.encrypted() {
+		w.onRead = c.noteCiphertext
+		return
 	}
+
+	w.onRead = nil
+	c.wire = w.Conn // only a bare socket writes several buffers in one system call
 }
 
 const (
