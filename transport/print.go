@@ -26,4 +26,8 @@ func (s Secrets) GoString() string { return s.String() }
 // LogValue gives package slog the same description as String.
 func (s Secrets) LogValue() slog.Value { return s.describe().LogValue() }
 
+// MarshalJSON always fails, so that a JSON log cannot show the secrets inside another value. To save
+// them, convert s to a type of your own, such as "type saved Secrets". Decoding works as usual.
+func (s Secrets) MarshalJSON() ([]byte, error) { return nil, redact.ErrJSON }
+
 func (s Secrets) describe() redact.Description { return redact.Describe(s, "Members", "Clients") }

@@ -2,6 +2,7 @@
 package redact
 
 import (
+	"errors"
 	"fmt"
 	"log/slog"
 	"reflect"
@@ -11,6 +12,10 @@ import (
 
 // Mask stands in for a secret.
 const Mask = "(redacted)"
+
+// ErrJSON is the result of encoding a type that holds secrets. A JSON log encodes a nested value without calling its
+// LogValue. Mask is no way out there, because a program that saves the value would later load Mask as its secret.
+var ErrJSON = errors.New("it holds secrets; to save them on purpose, convert it to a type of your own")
 
 // A Description lists the fields of a struct that are set, as text.
 type Description []slog.Attr

@@ -15,4 +15,7 @@ func (c Config) GoString() string { return c.String() }
 // LogValue gives package slog the same description as String.
 func (c Config) LogValue() slog.Value { return c.describe().LogValue() }
 
+// MarshalJSON always fails, so that a JSON log cannot show Token inside another value.
+func (c Config) MarshalJSON() ([]byte, error) { return nil, redact.ErrJSON }
+
 func (c Config) describe() redact.Description { return redact.Describe(c, "Token") }

@@ -96,10 +96,12 @@ func TestPrintingRevealsNoSecret(t *testing.T) {
 			}
 
 			var log bytes.Buffer
-			slog.New(slog.NewTextHandler(&log, nil)).Info("", "v", v)
-			slog.New(slog.NewJSONHandler(&log, nil)).Info("", "v", v)
-			encoder := zapcore.NewJSONEncoder(zap.NewProductionEncoderConfig())
-			zap.New(zapcore.NewCore(encoder, zapcore.AddSync(&log), zap.InfoLevel)).Info("", zap.Any("v", v))
+			for _, v := range []any{v, struct{ Field any }{v}, []any{v}, map[string]any{"key": v}} {
+				slog.New(slog.NewTextHandler(&log, nil)).Info("", "v", v)
+				slog.New(slog.NewJSONHandler(&log, nil)).Info("", "v", v)
+				encoder := zapcore.NewJSONEncoder(zap.NewProductionEncoderConfig())
+				zap.New(zapcore.NewCore(encoder, zapcore.AddSync(&log), zap.InfoLevel)).Info("", zap.Any("v", v))
+			}
 			requireNoSecret(t, "log", log.String())
 		})
 	}
@@ -149,8 +151,22 @@ func TestConfigurationsHaveNoFormatMethod(t *testing.T) {
 	}
 }
 
-func TestJSONKeepsSecrets(t *testing.T) {
-	saved, err := json.Marshal(stele.Secrets{Members: [][]byte{[]byte("hunter")}})
+// A mask would pass for the secret when a program loads what it has saved.
+func TestJSONRefusesWhatCanHoldASecret(t *testing.T) {
+	for _, v := range []any{stele.Config{}, stele.ClientConfig{}, stele.Secrets{}, transport.TCPConfig{}, admin.Config{}, Config{}} {
+		_, err := json.Marshal(struct{ Field any }{v})
+		require.Error(t, err, "%T", v)
+	}
+}
+
+func TestAProgramCanStillSaveAndLoadSecrets(t *testing.T) {
+	type savedSecrets stele.Secrets
+	secrets := stele.Secrets{Members: [][]byte{[]byte("hunter")}}
+	saved, err := json.Marshal(savedSecrets(secrets))
 	require.NoError(t, err)
 	require.JSONEq(t, `{"Members":["aHVudGVy"],"Clients":null}`, string(saved))
+
+	var loaded stele.Secrets
+	require.NoError(t, json.Unmarshal(saved, &loaded))
+	require.Equal(t, secrets, loaded)
 }
