@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/cmdline"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/freeport"
 	"github.com/stelelog/stele/internal/testkit/longtest"
@@ -110,4 +111,63 @@ func usedDir(t *testing.T, dir string) string {
 	require.NoError(t, os.MkdirAll(dir, 0o700))
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "IDENTITY"), nil, 0o600))
 	return dir
+}
+
+func TestAServiceThatRanAloneDoesNotLeaveItsDataBehind(t *testing.T) {
+	t.Chdir(t.TempDir())
+	shop := stele.Config{Cluster: "shop"}
+	const peers = "-peers a=127.0.0.1:1@127.0.0.1:2,b=127.0.0.1:3@127.0.0.1:4"
+	const join = "-join 127.0.0.1:1 -advertise 127.0.0.1:3"
+	forgetful := []string{"-name a", "-name a " + peers, "-name b " + peers, "-name a " + join}
+
+	for _, line := range forgetful {
+		require.NoError(t, parseLine(shop, line), "it has never run alone")
+	}
+
+	usedDir(t, "shop-data/alone")
+	for _, line := range forgetful {
+		err := parseLine(shop, line)
+		require.ErrorAs(t, err, new(*cmdline.UsageError), line)
+		require.ErrorContains(t, err, "-name a -dir shop-data/alone", line)
+
+		_, advice, _ := strings.Cut(err.Error(), "on purpose, give ")
+		require.NoError(t, parseLine(shop, line+" "+advice), line)
+	}
+
+	require.NoError(t, parseLine(shop, ""), "it goes on alone")
+	require.NoError(t, parseLine(shop, "-name b "+join), "a new node on the same machine")
+
+	usedDir(t, "shop-data/a")
+	require.NoError(t, parseLine(shop, "-name a "+peers), "a member that has run keeps starting")
+}
+
+// These are the steps of "Growing a single node" in docs/service.md.
+func TestAServiceThatRanAloneGrowsWithItsData(t *testing.T) {
+	longtest.Skip(t) // it needs sockets, and so waits for the promotions in real time
+	t.Chdir(t.TempDir())
+	leaveData(t, "")
+
+	require.NoError(t, os.WriteFile("secret", []byte("secret-0123456789"), 0o600))
+	addrs := freeport.Addrs(t, 3)
+	shared := " -secret-file secret -join " + strings.Join(addrs, ",")
+	_, stopFirst := mustLaunch(t, "-name a -dir shop-data/alone -advertise "+addrs[0]+shared)
+	b, _ := mustLaunch(t, "-name b -advertise "+addrs[1]+shared)
+	c, _ := mustLaunch(t, "-name c -advertise "+addrs[2]+shared)
+	require.NoError(t, b.Current().WaitInSync(b.Ctx))
+	require.NoError(t, c.Current().WaitInSync(c.Ctx))
+
+	require.NoError(t, stopFirst())
+	b.Write("t", 0, feature.Words("second")...)
+	require.Equal(t, "first second", c.Text("t"))
+
+	// Without its flags, the first node would have no way to the others.
+	node, stop := launch(t, "")
+	require.Nil(t, node)
+	err := stop()
+	require.ErrorAs(t, err, new(*cmdline.UsageError))
+	require.ErrorContains(t, err, "has other members")
+
+	a, _ := mustLaunch(t, "-name a -dir shop-data/alone -advertise "+addrs[0]+shared)
+	a.Write("t", 0, feature.Words("third")...)
+	require.Equal(t, "first second third", a.Text("t"))
 }
