@@ -28,8 +28,7 @@
 # Connecting
 #
 # The nodes authenticate with a shared secret instead of TLS, because a certificate must contain its
-# node's name and these pods get random names. The secret does not encrypt traffic, so use a
-# private or encrypted pod network.
+# node's name and these pods get random names. The secret also encrypts their traffic.
 #
 # Go clients, such as workers, connect to stele:7100. Add a line for each user to the keyring and
 # to the rules below. See docs/security.md.

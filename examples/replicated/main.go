@@ -3,7 +3,7 @@
 //	export STELE_SECRET=$(openssl rand -hex 16)
 //	replicated a & replicated b & replicated c &
 //
-// On separate machines, change the addresses. The secret does not encrypt; see docs/security.md.
+// On separate machines, change the addresses.
 package main
 
 import (
