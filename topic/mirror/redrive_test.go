@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/engine/admit"
 	"github.com/stelelog/stele/internal/testkit/feature"
 )
 
@@ -65,7 +66,9 @@ func TestARedrivenLetterOfACompactedSourceIsAnOrdinaryRecord(t *testing.T) {
 		letter.Key = []byte("k")
 		letter.Headers = []stele.Header{{Key: "stele-redrive", Value: []byte("parent/q")}}
 
+		device.Ctx = admit.KeepSkipHeaders(device.Ctx)
 		device.Write(readings, 0, letter)
+		require.Equal(w, letter.Headers, device.ReadRaw(readings)[0].Headers)
 		device.pushTo(centre)
 		centre.expect("a")
 	})

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/engine/admit"
 	"github.com/stelelog/stele/internal/engine/txn"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/virtual"
@@ -28,7 +29,9 @@ const round = 200 * time.Microsecond
 func (c *counted) transactor(node int) func(stele.Record) error {
 	pool := c.Node(node).Internals().Transactions.NewPool()
 	return func(r stele.Record) error {
-		return pool.Transact(c.T.Context(), func(ctx context.Context, tx *txn.Tx) error { return tx.Produce(ctx, "t", r) })
+		return pool.Transact(c.T.Context(), func(ctx context.Context, tx *txn.Tx) error {
+			return tx.Produce(admit.KeepSkipHeaders(ctx), "t", r) // r may pose as a redriven record
+		})
 	}
 }
 

@@ -2,7 +2,8 @@
 //
 // Producers, transactions, ingress and the Kafka server all apply them through [Rules],
 // once, when they accept a record. What the cluster copies or delivers afterwards is not
-// checked again.
+// checked again. Those writers also remove the headers that only the library may write; see
+// [WithoutSkipHeaders].
 package admit
 
 import (

@@ -217,7 +217,9 @@ func (run runner) deadLetter(ctx context.Context, r *Record, f failure) error {
 		limit = int(t.Config.MaxRecordBytes)
 	}
 	limit = run.service.env.Admit.Limit.Growth(&r.Record, limit)
-	_, err := run.letters.ProduceTo(ctx, run.cfg.DeadLetter, 0, deadletter.New(r.Record, from, limit))
+
+	// Like a queue's letter, that of a mirrored record still says which topics it came from.
+	_, err := run.letters.ProduceTo(admit.KeepSkipHeaders(ctx), run.cfg.DeadLetter, 0, deadletter.New(r.Record, from, limit))
 	return err
 }
 

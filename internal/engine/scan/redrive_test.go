@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/engine/admit"
 	"github.com/stelelog/stele/internal/testkit/feature"
 )
 
@@ -56,8 +57,12 @@ func TestARedrivenLetterInACompactedTopicIsRead(t *testing.T) {
 	run(t, 1, stele.TopicConfig{Compact: true}, func(t *testing.T, f *fixture) {
 		letter := feature.Keyed("a")[0]
 		letter.Headers = []stele.Header{{Key: "stele-redrive", Value: []byte("parent/q")}}
+		f.Ctx = admit.KeepSkipHeaders(f.Ctx)
 		f.Write("orders", 0, letter)
-		require.Len(t, f.Read("orders"), 1)
+
+		got := f.Read("orders")
+		require.Len(t, got, 1)
+		require.Equal(t, letter.Headers, got[0].Headers)
 	})
 }
 

@@ -168,7 +168,7 @@ func TestTracingNeverFailsAWrite(t *testing.T) {
 		f.Create("small", stele.TopicConfig{MaxRecordBytes: 100})
 		p := newProducer(t, f)
 		defer p.Close(f.Ctx)
-		own := append(make([]stele.Header, 0, 4), stele.Header{Key: "span", Value: []byte("old")}, stele.Header{Key: "a"}, stele.Header{Key: "stele-redrive"})
+		own := append(make([]stele.Header, 0, 4), stele.Header{Key: "span", Value: []byte("old")}, stele.Header{Key: "a"}, stele.Header{Key: "stele-offset"})
 		f.OK(p.Produce(ctx, "small", stele.Record{Value: make([]byte, 100)}, stele.Record{Headers: own}))
 		f.OK(p.Produce(within(f.Ctx, "panic"), "small", stele.Record{}))
 		require.Equal(t, "old", string(own[0].Value), "the caller's headers are left alone")
@@ -179,7 +179,7 @@ func TestTracingNeverFailsAWrite(t *testing.T) {
 				keys = append(keys, h.Key)
 			}
 		}
-		require.Equal(t, "| | a span stele-redrive |", strings.Join(keys, " "))
+		require.Equal(t, "| | a span stele-offset |", strings.Join(keys, " "))
 
 		store, err := kv.Open(ctx, f.Current(), "settings", kv.Config{})
 		require.NoError(t, err)

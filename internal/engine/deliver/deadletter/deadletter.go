@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/stelelog/stele/internal/engine/admit"
 	"github.com/stelelog/stele/internal/engine/machine/queuestate"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
@@ -25,7 +26,7 @@ const (
 	Attempts  = "stele-attempts"
 	Reason    = "stele-reason"
 	Error     = "stele-error"
-	Redrive   = "stele-redrive" // internal/engine/queue; every other consumer skips the record
+	Redrive   = admit.HeaderRedrive
 )
 
 // ErrPermanent matches the error of a handler whose record is not to be retried.
@@ -40,7 +41,7 @@ type Postponement interface {
 	Shortened() error
 }
 
-// IsRedriven reports whether r is a dead letter that was sent back, or a copy of one.
+// IsRedriven reports whether r is a dead letter that was sent back, or the library's copy of one.
 func IsRedriven(r *record.Record) bool {
 	return slices.ContainsFunc(r.Headers, func(h record.Header) bool { return h.Key == Redrive })
 }
