@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/engine/admit"
 	"github.com/stelelog/stele/internal/engine/batch"
 	"github.com/stelelog/stele/internal/engine/machine/messageid"
 	"github.com/stelelog/stele/internal/engine/request"
@@ -64,6 +65,7 @@ func (p *Producer) ProduceOnce(ctx context.Context, topic, id string, r record.R
 		defer func() { end(err) }()
 	}
 	m.record[0] = p.env.Propagator.Carry(ctx, topic, m.record[:])[0]
+	admit.DropSkipHeaders(ctx, &m.record[0])
 
 	switch {
 	case id == "" || len(id) > messageid.MaxID:
