@@ -152,7 +152,7 @@ func (b *Buffer) Add(ctx context.Context, name string, partition *uint32, record
 		return err
 	}
 
-	records = b.router.env.Propagator.Carry(ctx, name, records)
+	records = admit.WithoutSkipHeaders(ctx, b.router.env.Propagator.Carry(ctx, name, records))
 	err = b.router.env.Admit.Check(ctx, &t, records...)
 	if admit.MayBeOutdated(err) {
 		t, err = b.router.checkAgain(ctx, name, records, err)
