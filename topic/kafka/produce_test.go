@@ -313,3 +313,18 @@ func TestEveryInvalidRecordIsNamed(t *testing.T) {
 		require.Equal(t, outcome{0, 0}, c.produce("table", batchOf(keyed)), "nothing was appended")
 	})
 }
+
+func TestAKafkaProducerStoresNoHeaderThatSkipsTheRecord(t *testing.T) {
+	run(t, 1, func(t *testing.T, f *fixture) {
+		f.serve(Config{}, 0)
+		own := stele.Header{Key: "own", Value: []byte("1")}
+		copied := stele.Record{Value: []byte("a"), Headers: []stele.Header{{Key: "stele-mirror-via"}, own, {Key: "stele-redrive"}}}
+		require.Zero(t, f.dial(0).produce("t", batchOf(copied, copied)).code)
+
+		got := f.Read("t")
+		require.Len(t, got, 2)
+		for _, r := range got {
+			require.Equal(t, []stele.Header{own}, r.Headers)
+		}
+	})
+}

@@ -106,7 +106,7 @@ func (s *server) putConverter(c *converter) {
 }
 
 // toNative converts a Kafka batch into one native batch, so that it is appended
-// atomically and recognized when it is repeated. check is called for each record.
+// atomically and recognized when it is repeated. check is called for each record, and may change it.
 func (c *converter) toNative(b recordBatch, info batch.Info, at time.Time, check func(*topic.Record) error) ([]byte, error) {
 	const limit = topic.MaxRecordSize + recordFraming
 	records, err := c.decompress(b.codec(), b[batchHeader:], limit)
