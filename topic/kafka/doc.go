@@ -28,7 +28,7 @@
 //   - OffsetCommit 0-8, OffsetFetch 0-7, OffsetDelete 0. Leader epochs are not stored.
 //   - ListGroups 0-5, DescribeGroups 0-5, DeleteGroups 0-2. They cover native groups as well as Kafka's.
 //   - CreateTopics 0-7, DeleteTopics 0-6, CreatePartitions 0-3, DeleteRecords 0-2. No manual replica
-//     assignment. Config.DeleteGrace applies.
+//     assignment. A replication factor of 2 becomes 3 where three members exist. Config.DeleteGrace applies.
 //   - DescribeConfigs 0-4, AlterConfigs 0-2, IncrementalAlterConfigs 0-1. The topic configurations of
 //     docs/kafka.md and of "Topics" below. Broker configurations are read-only.
 //   - DescribeLogDirs 0-4, ListPartitionReassignments 0. The sizes of replicas, and the moves in progress.
