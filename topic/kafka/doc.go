@@ -105,6 +105,10 @@
 // they are also sent compressed. franz-go, librdkafka and sarama with a Version from 2.4 on get
 // Snappy, and other clients get gzip. That conversion costs CPU time.
 //
+// A fetch passes over redriven records, unless the topic is or was compacted. If it finds nothing else, it
+// gets an empty batch that spans their offsets. Up to version 10 of Fetch, that batch has a null record
+// before the requested offset, which clients drop.
+//
 // A search by time finds the first record whose timestamp is not earlier. Once a request has read 1
 // GiB, it overlooks timestamps that are more than a minute ahead of their append time.
 // Logs have no time index, so the first search in a partition reads the partition. If it times out, repeat it.

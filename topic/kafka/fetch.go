@@ -22,6 +22,8 @@ const (
 	maxReads = 16
 	// framing estimates the bytes of a response for a partition, besides its records.
 	framing = 64
+	// lastPaddedFetch is the newest version of Fetch that the Reader of kafka-go sends. See batchWriter.gap.
+	lastPaddedFetch = 10
 )
 
 // A fetching is one partition of a Fetch request.
@@ -132,6 +134,7 @@ func (c *call) planFetch(ctx context.Context, req *kmsg.FetchRequest, resp *kmsg
 		var as presentation
 		if err == nil {
 			as = presentationOf(t, c.readsSnappy)
+			as.padsGaps = req.Version <= lastPaddedFetch
 		}
 
 		resp.Topics[i] = kmsg.FetchResponseTopic{Topic: in.Topic, Partitions: make([]kmsg.FetchResponseTopicPartition, len(in.Partitions))}

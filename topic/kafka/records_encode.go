@@ -13,6 +13,7 @@ import (
 
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/engine/batch"
+	"github.com/stelelog/stele/internal/engine/deliver/deadletter"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 )
@@ -20,6 +21,9 @@ import (
 // toKafka appends the records of native batches from an offset on to out, in at most
 // room bytes. If force is set, the first batch is appended whatever its size. full
 // reports that records were left out. A batch that is sent compressed is not divided.
+//
+// Redriven records may be passed over. If there are no others, it appends a batch that
+// takes the client past them.
 func (c *converter) toKafka(
 	out, batches []byte,
 	from storage.Offset,
@@ -29,6 +33,9 @@ func (c *converter) toKafka(
 ) (_ []byte, full bool, err error) {
 	w := batchWriter{out: out, start: -1, appendTimes: as.appendTimes}
 	limit := len(out) + room
+	gapEnd := from // after the last record that was passed over
+	found := false // whether there is a record to send, even one that does not fit
+
 	for len(batches) > 0 && !full {
 		var b topic.Batch
 		if b, batches, err = topic.ReadBatch(batches); err != nil {
@@ -56,7 +63,12 @@ func (c *converter) toKafka(
 				r.Timestamp = time.UnixMilli(b.Stamp())
 			}
 			c.large = c.large || len(r.Value) > maxFetchBytes
-			if offset := c.walk.Offset(); offset >= from {
+			switch offset := c.walk.Offset(); {
+			case offset < from:
+			case as.skipsRedriven && deadletter.IsRedriven(r):
+				gapEnd = offset + 1
+			default:
+				found = true
 				full = !w.append(offset, r, limit, compress || (force && first))
 			}
 		}
@@ -74,6 +86,13 @@ func (c *converter) toKafka(
 	}
 
 	w.close()
+
+	if !found && gapEnd > from {
+		w.gap(from, gapEnd, as.padsGaps)
+		if len(w.out) > limit && !force {
+			return w.out[:len(out)], true, nil
+		}
+	}
 	return w.out, full, nil
 }
 
@@ -134,6 +153,27 @@ func (w *batchWriter) append(offset storage.Offset, r *topic.Record, limit int, 
 	w.newest = max(w.newest, ms)
 	w.count++
 	return true
+}
+
+// gap adds a batch that has no record from the client's offset on, and tells the client to continue at end. No batch may be open.
+//
+// Kafka's own form for that is an empty batch, which compaction leaves. The Reader of kafka-go goes back to offset 1 when
+// a response has nothing else. If padded is set, the batch therefore has a null record before the client's offset.
+// Clients drop such records, because Kafka sends whole batches.
+func (w *batchWriter) gap(from, end storage.Offset, padded bool) {
+	if padded && from > 0 {
+		w.append(from-1, &topic.Record{Timestamp: time.UnixMilli(noTimestamp)}, 0, true)
+	} else {
+		w.start = len(w.out)
+		w.out = append(w.out, make([]byte, batchHeader)...)
+		w.base = from
+		w.first = noTimestamp
+		w.newest = noTimestamp
+		w.count = 0
+	}
+
+	w.last = min(end-1, w.base+math.MaxInt32)
+	w.close()
 }
 
 // close fills in the header of the open batch, if there is one.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/engine/deliver/deadletter"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic"
 )
@@ -391,8 +392,10 @@ func quorum(replicas int) int { return replicas/2 + 1 }
 
 // A presentation is how a client gets a topic's records.
 type presentation struct {
-	appendTimes bool // in place of the timestamps
-	codec       int  // for the batches that are stored compressed
+	appendTimes   bool // in place of the timestamps
+	codec         int  // for the batches that are stored compressed
+	skipsRedriven bool // as the topic's native groups do
+	padsGaps      bool // the client may mishandle a batch without records; see batchWriter.gap
 }
 
 // presentationOf chooses gzip, which every client reads at every version of Fetch, unless the client
@@ -400,7 +403,12 @@ type presentation struct {
 // result. Version 10 admits zstd, but kafkajs and kafka-python use it without having that codec.
 func presentationOf(t *metastore.Topic, readsSnappy bool) presentation {
 	o := storedOverrides(t.Config)
-	as := presentation{appendTimes: o.value(timestampType) == logAppendTime, codec: codecGzip}
+	as := presentation{
+		appendTimes:   o.value(timestampType) == logAppendTime,
+		codec:         codecGzip,
+		skipsRedriven: deadletter.SkipsRedriven(t),
+	}
+
 	switch codec := o.value(compressionType); {
 	case codec == "uncompressed":
 		as.codec = codecNone
