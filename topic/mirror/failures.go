@@ -73,6 +73,8 @@ func kindOf(err error) *problem.Kind {
 		return problem.MirrorDiverged
 	case errors.Is(err, errLostKeys):
 		return problem.MirrorLostKeys
+	case errors.Is(err, errInDoubt):
+		return problem.MirrorInDoubt
 	case errors.Is(err, stele.ErrMissedDelete):
 		return problem.MirrorMissedDelete
 	case tooOld, stele.OutcomeOf(err) == stele.OutcomeRefused:

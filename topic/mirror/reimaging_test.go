@@ -227,21 +227,155 @@ func TestARestoredSourceThatKeepsNoDeliveredRecordLosesNothing(t *testing.T) {
 	})
 }
 
-func TestABackupWhoseLastRecordTheCentreHasRemovedIsCopiedAgain(t *testing.T) {
+// restoreBehindRemoval restores a device from a backup that ends with "a b", once the centre has removed those and
+// has "x". The device then writes "new".
+func (w *world) restoreBehindRemoval() (centre, device *site, oldID string) {
+	centre = w.centre(1, one)
+	device = w.device(one)
+	device.put("a b")
+	file := device.backUp()
+	stop := device.pushTo(centre)
+	centre.expect("a b")
+	device.put("x") // in a batch of its own, or the centre could still read the others
+	centre.expect("a b x")
+	centre.deleteBefore(2)
+	_ = stop()
+
+	old, err := device.Current().DescribeTopic(device.Ctx, readings)
+	require.NoError(w, err)
+	device.replaceWith(file)
+	device.put("new")
+	return centre, device, old.Incarnation.String()
+}
+
+func TestABackupWhoseLastRecordTheCentreHasRemovedStopsItsMirror(t *testing.T) {
+	run(t, func(w *world) {
+		centre, device, oldID := w.restoreBehindRemoval()
+		stop := device.pushTo(centre)
+		device.expectRefusal("before offset 2", oldID, "stele trim")
+		centre.expect("x")
+
+		// The centre's operator sees it too.
+		sources, err := Sources(centre.Ctx, centre.Current(), readings)
+		require.NoError(w, err)
+		require.Equal(w, "refused", sources[0].Stopped)
+		require.Contains(w, sources[0].Detail, "forget that id")
+
+		// A new sender finds the stream open, and stops as well.
+		_ = stop()
+		device.pushTo(centre)
+		device.expectRefusal("before offset 2")
+		centre.expect("x")
+
+		device.deleteBefore(2)
+		centre.expect("x new")
+		require.Empty(w, header(centre.Read(readings)[1], headerLost))
+		require.Nil(w, device.problem("mirror_refused"))
+	})
+}
+
+func TestARestoredCentreStopsTheDevicesThatHaveFinishedItsJobs(t *testing.T) {
 	run(t, func(w *world) {
 		centre := w.centre(1, one)
 		device := w.device(one)
-		device.put("a")
+		q, err := device.Current().CreateQueue(device.Ctx, readings, "q", stele.QueueConfig{DeleteFinished: true})
+		require.NoError(w, err)
+		device.start(centre.dial().Pull, Config{})
+
+		centre.put("a")
+		file := centre.backUp()
+		centre.put("x")
+		device.expect("a x")
+		jobs, err := q.Receive(device.Ctx, 2)
+		require.NoError(w, err)
+		require.NoError(w, q.Ack(device.Ctx, jobs...))
+		device.expect("")
+
+		centre.replaceWith(file)
+		centre.put("new")
+		device.expectRefusal("before offset 1")
+		device.expect("")
+
+		centre.deleteBefore(1)
+		device.expect("new")
+	})
+}
+
+func TestAMirrorThatWaitsForATrimStillCountsTheRecordsThatItNeverSent(t *testing.T) {
+	run(t, func(w *world) {
+		centre, device, _ := w.restoreBehindRemoval()
+		device.pushTo(centre)
+		device.expectRefusal("before offset 2")
+
+		device.put("newer")
+		device.deleteBefore(3)
+		centre.expect("x newer")
+		require.Equal(w, "1", header(centre.Read(readings)[1], headerLost))
+	})
+}
+
+func TestABackupOfAnotherDiskSkipsNothingThatTheCentreMayHaveRemoved(t *testing.T) {
+	run(t, func(w *world) {
+		r := w.reimage(w.centre(1, one))
+		r.deliverNewDisk()
+		r.centre.deleteBefore(3)
+		old, err := r.device.Current().DescribeTopic(r.device.Ctx, readings)
+		require.NoError(w, err)
+
+		r.restoreDevice(r.oldDisk)
+		r.device.expectRefusal("before offset 2", "stele mirror forget")
+		r.centre.expect("z")
+
+		r.centre.forgetID("shop", old.Incarnation)
+		r.centre.expect("z a unsent")
+	})
+}
+
+func TestARestoredSourceStopsIfCompactionHasRemovedItsLastRecordFromTheCentre(t *testing.T) {
+	run(t, func(w *world) {
+		centre := w.centre(1, compacted)
+		device := w.device(one)
+		device.Write(readings, 0, feature.Keyed("a b")...)
 		file := device.backUp()
 		device.pushTo(centre)
-		centre.expect("a")
-		device.put("x")
-		centre.expect("a x")
-		centre.deleteBefore(1)
+		centre.expect("a b")
+		device.Write(readings, 0, feature.Keyed("b")...)
+		centre.awaitCount(3)
+		require.NoError(w, centre.Current().CompactTopic(centre.Ctx, readings))
 
 		device.replaceWith(file)
-		centre.expect("x a")
+		device.expectRefusal("before offset 2")
+		require.EqualValues(w, 3, centre.count())
 	})
+}
+
+func TestARestoredSourceGoesOnWhereTheCentresRemovalsHideNothing(t *testing.T) {
+	cases := map[string]struct {
+		afterBackup string
+		remove      stele.Offset
+		want        string
+	}{
+		"the backup has the last record that was copied": {remove: 2, want: "new"},
+		"the centre has the backup's last record":        {afterBackup: "x", remove: 1, want: "b x new"},
+	}
+	for name, c := range cases {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(w *world) {
+				centre := w.centre(1, one)
+				device := w.device(one)
+				device.put("a b")
+				file := device.backUp()
+				device.put(c.afterBackup)
+				device.pushTo(centre)
+				centre.awaitCount(device.count())
+				centre.deleteBefore(c.remove)
+
+				device.replaceWith(file)
+				device.put("new")
+				centre.expect(c.want)
+			})
+		})
+	}
 }
 
 func TestARestoredSourceRepeatsNothingBehindTheRecordsOfOthers(t *testing.T) {

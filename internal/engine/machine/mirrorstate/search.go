@@ -2,9 +2,12 @@ package mirrorstate
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"slices"
 
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/engine/wire"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/record"
 )
@@ -14,6 +17,8 @@ import (
 //
 //	request   version (1) | 14 (search) | fingerprint
 //	response  verdict (1)
+//
+// A partition that lacks the record, and may have removed it, responds with the error wire.ErrTrimmed instead.
 //
 // No index has fingerprints, so the leader reads its log backwards, in ranges that double. Each request reads a bounded
 // part. The leader remembers how far it has come, because a sender may have no right to learn the partition's offsets.
@@ -36,6 +41,9 @@ const (
 	present   verdict = 1
 	absent    verdict = 2
 )
+
+// errMayBeRemoved is also read by the operator of a sender that does not recognize it.
+var errMayBeRemoved = fmt.Errorf("mirror: the destination cannot tell whether it has had the records of a restored source: %w", wire.ErrTrimmed)
 
 // A searchKey says who searches for what.
 type searchKey struct {
@@ -65,6 +73,8 @@ func encodeSearch(fingerprint uint64) []byte {
 
 // Has reports whether the partition has a record with a fingerprint that came from the name of r.Sender. It reports
 // false if that stream is not open in the partition, or if the cluster is below version 11.
+//
+// If the record is not there, and retention or compaction may have removed it, the error matches wire.ErrTrimmed.
 func (r Remote) Has(ctx context.Context, fingerprint uint64) (bool, error) {
 	if !r.TakesReports() {
 		return false, nil
@@ -123,10 +133,13 @@ func (s *Server) searchOn(key searchKey, name string) (v verdict, _ error) {
 	at, ok := at.advance(start)
 	if !ok {
 		s.noteSearch(key, at, absent)
-		return absent, nil
+		return absent, s.checkComplete(start)
 	}
 
 	batches, err := s.leader.Fetch(at.next, searchBytes)
+	if _, trimmed := errors.AsType[*record.OutOfRangeError](err); trimmed {
+		return undecided, nil // retention has just moved the start, where the next read begins
+	}
 	if err != nil {
 		return undecided, err
 	}
@@ -144,6 +157,19 @@ func (s *Server) searchOn(key searchKey, name string) (v verdict, _ error) {
 
 	s.noteSearch(key, at, v)
 	return v, nil
+}
+
+// checkComplete returns errMayBeRemoved unless a log that begins at start still has every record that it was given.
+func (s *Server) checkComplete(start storage.Offset) error {
+	if start > 0 {
+		return errMayBeRemoved
+	}
+
+	t, err := s.env.Meta.TopicByIncarnation(s.leader.Partition().Incarnation)
+	if err == nil && t.HasGaps() {
+		return errMayBeRemoved
+	}
+	return err
 }
 
 // noteSearch remembers an unfinished search, and drops a finished one.

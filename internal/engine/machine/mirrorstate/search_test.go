@@ -3,12 +3,14 @@ package mirrorstate
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/engine/ext"
+	"github.com/stelelog/stele/internal/engine/wire"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/record"
 )
@@ -61,13 +63,19 @@ func newSparseLog(t *testing.T, open ...Stream) (*sparseLog, *Server) {
 	return l, NewServer(ext.Env{}, l, nil, scanOffsets)
 }
 
-// decide repeats a search until it has a verdict.
+// mayBeRemoved stands for the error of a search, and is not on the wire.
+const mayBeRemoved = absent + 1
+
+// decide repeats a search until it has a verdict. A sparseLog has removed records, so it says of none that it is absent.
 func decide(t *testing.T, s *Server, l *sparseLog, sender Stream, fingerprint uint64) verdict {
 	for {
 		l.reads = 0
 		response, err := s.Handle(t.Context(), sign(sender, encodeSearch(fingerprint)))
-		require.NoError(t, err)
 		require.LessOrEqual(t, l.reads, readsPerSearch)
+		if errors.Is(err, wire.ErrTrimmed) {
+			return mayBeRemoved
+		}
+		require.NoError(t, err)
 
 		if v := verdict(response[0]); v != undecided {
 			return v
@@ -83,8 +91,8 @@ func TestASearchFindsExactlyTheRecordsOfItsName(t *testing.T) {
 	for _, offset := range l.offsets {
 		require.Equal(t, present, decide(t, s, l, shop, uint64(offset)+1), offset)
 	}
-	require.Equal(t, absent, decide(t, s, l, shop, 1))
-	require.Equal(t, absent, decide(t, s, l, other, uint64(l.offsets[0])+1))
+	require.Equal(t, mayBeRemoved, decide(t, s, l, shop, 1))
+	require.Equal(t, mayBeRemoved, decide(t, s, l, other, uint64(l.offsets[0])+1))
 	require.Empty(t, s.searches)
 }
 
@@ -96,7 +104,7 @@ func TestASearchEndsWhenRetentionOvertakesIt(t *testing.T) {
 	require.Equal(t, []byte{byte(undecided)}, response)
 
 	l.start = l.end
-	require.Equal(t, absent, decide(t, s, l, shop, fingerprint))
+	require.Equal(t, mayBeRemoved, decide(t, s, l, shop, fingerprint))
 }
 
 func TestAbandonedSearchesAreBounded(t *testing.T) {
