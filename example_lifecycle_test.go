@@ -150,7 +150,7 @@ func ExampleNode_Shutdown() {
 
 	var written atomic.Int32
 	for range 1000 {
-		producer.ProduceAsync(context.WithoutCancel(ctx), "clicks", stele.Record{Value: []byte("home")}, func(_ stele.Position, err error) {
+		producer.ProduceAsync(ctx, "clicks", stele.Record{Value: []byte("home")}, func(_ stele.Position, err error) {
 			check(err)
 			written.Add(1)
 		})

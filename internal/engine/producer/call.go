@@ -42,7 +42,7 @@ type call struct {
 	async bool
 	done  func(record.Position, error) // may be nil
 	one   [1]record.Record             // the records, if there is only one and the caller has no slice
-	watch *watch                       // watches an async call's context; nil if that cannot end
+	watch *watch                       // watches an async call's limit; nil if it has none
 	mark  func()                       // if set, the call is a marker for Flush; called when earlier calls have ended
 
 	older, newer *call // its neighbors among the calls of its watch

@@ -54,22 +54,43 @@ func (q *queue) leaveLocked(c *call) []completion {
 	return q.passLocked(nil)
 }
 
-// watches tracks the contexts of a queue's asynchronous calls. Calls with the same context
+// WithdrawOnCancel makes the cancellation of a context end p's asynchronous calls too, as it ends blocking
+// ones. It is for a caller that waits for its callbacks, and must precede the first call.
+func (p *Producer) WithdrawOnCancel() { p.withdrawsOnCancel = true }
+
+// A callLimit says when an asynchronous call ends without a result. At most one field is set, and the
+// zero value never ends a call.
+type callLimit struct {
+	deadline time.Time
+	done     <-chan struct{} // stands for a context, which need not be comparable
+}
+
+// limitOf returns the limit of an asynchronous call. Only the deadline counts, because the context of
+// a request is canceled as soon as its handler returns.
+func (p *Producer) limitOf(ctx context.Context) callLimit {
+	if p.withdrawsOnCancel {
+		return callLimit{done: ctx.Done()}
+	}
+	if deadline, ok := ctx.Deadline(); ok {
+		return callLimit{deadline: deadline}
+	}
+	return callLimit{}
+}
+
+// watches tracks the limits of a queue's asynchronous calls. Calls with the same limit
 // share one watch, because context.AfterFunc costs more than all other work for a small record.
 // It is guarded by the queue's lock.
 type watches struct {
-	// by is keyed by the Done channel, since contexts need not be comparable.
-	by map[<-chan struct{}]*watch
-	// idle is the watch of a context without calls, kept because the next record probably has the
-	// same context.
+	by map[callLimit]*watch
+	// idle is a watch without calls, kept because the next record probably has the same limit.
 	idle *watch
 }
 
-// A watch cancels the asynchronous calls of one context when it ends.
+// A watch cancels the asynchronous calls that have one limit.
 type watch struct {
-	ctx  context.Context
-	done <-chan struct{}
-	stop func() bool
+	limit callLimit
+	ctx   context.Context // ends at the limit
+	stop  func()
 
 	// The calls whose results have not been delivered form a list, so that canceling them visits no other call.
 	oldest, newest *call
@@ -104,18 +125,33 @@ func (w *watch) remove(c *call) {
 	c.newer = nil
 }
 
-// watchLocked arranges for c, which is about to be queued, to be canceled when ctx ends.
-func (q *queue) watchLocked(ctx context.Context, done <-chan struct{}, c *call) {
+// newWatch starts to watch the limit of a call with the context ctx.
+func (q *queue) newWatch(ctx context.Context, limit callLimit) *watch {
+	release := func() {}
+	if limit.done == nil {
+		ctx, release = context.WithDeadline(context.Background(), limit.deadline)
+	}
+
+	w := &watch{limit: limit, ctx: ctx}
+	unbind := context.AfterFunc(ctx, func() { q.cancelAll(w) })
+	w.stop = func() {
+		unbind()
+		release()
+	}
+	return w
+}
+
+// watchLocked arranges for c, which is about to be queued, to be canceled at its limit.
+func (q *queue) watchLocked(ctx context.Context, limit callLimit, c *call) {
 	ws := &q.mu.watches
-	w := ws.by[done]
+	w := ws.by[limit]
 	if w == nil {
 		ws.endIdle()
-		w = &watch{ctx: ctx, done: done}
-		w.stop = context.AfterFunc(ctx, func() { q.cancelAll(w) })
+		w = q.newWatch(ctx, limit)
 		if ws.by == nil {
-			ws.by = map[<-chan struct{}]*watch{}
+			ws.by = map[callLimit]*watch{}
 		}
-		ws.by[done] = w
+		ws.by[limit] = w
 	}
 
 	if ws.idle == w {
@@ -132,7 +168,7 @@ func (q *queue) unwatchLocked(c *call) {
 	}
 	w.remove(c)
 	ws := &q.mu.watches
-	if w.oldest != nil || ws.by[w.done] != w { // its context has ended
+	if w.oldest != nil || ws.by[w.limit] != w { // its limit has passed
 		return
 	}
 
@@ -143,24 +179,24 @@ func (q *queue) unwatchLocked(c *call) {
 	}
 }
 
-// endIdle stops watching the context that has no calls left, if any.
+// endIdle ends the watch that has no calls left, if any.
 func (ws *watches) endIdle() {
 	if w := ws.idle; w != nil {
 		w.stop()
-		delete(ws.by, w.done)
+		delete(ws.by, w.limit)
 		ws.idle = nil
 	}
 }
 
-// cancelAll cancels the calls of an ended context, in order.
+// cancelAll cancels the calls whose limit has passed, in order.
 func (q *queue) cancelAll(w *watch) {
 	q.mu.Lock()
 	ws := &q.mu.watches
 	if ws.idle == w {
 		ws.idle = nil
 	}
-	if ws.by[w.done] == w { // a later call with this context needs a new watch
-		delete(ws.by, w.done)
+	if ws.by[w.limit] == w { // a later call with this limit needs a new watch
+		delete(ws.by, w.limit)
 	}
 
 	// The calls stay in the list until unlock delivers their results.

@@ -17,7 +17,7 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// Calls are canceled at the front, middle and end of the queue, and after being claimed for a
+// Calls reach their deadline at the front, middle and end of the queue, and after being claimed for a
 // batch.
 //
 // Property: P6
@@ -33,7 +33,7 @@ func TestCallsThatGiveUpLeaveTheOthersInOrder(t *testing.T) {
 		}
 		isolate(true)
 		rig.Pass(3 * time.Second)
-		impatient, cancel := context.WithCancel(t.Context())
+		impatient, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		var waiting sync.WaitGroup
 		var want []string
@@ -51,7 +51,7 @@ func TestCallsThatGiveUpLeaveTheOthersInOrder(t *testing.T) {
 				}
 			})
 		}
-		cancel()
+		rig.Pass(time.Second)
 		synctest.Wait()
 		isolate(false)
 		waiting.Wait()

@@ -115,8 +115,8 @@ func TestACallThatGivesUpKeepsNothingOfItsCaller(t *testing.T) {
 	})
 }
 
-// Canceled calls give up their copies, which share memory with those of the calls that go on.
-func TestCanceledCallsLeaveTheOtherCopiesIntact(t *testing.T) {
+// Calls that reach their deadline give up their copies, which share memory with those of the calls that go on.
+func TestExpiredCallsLeaveTheOtherCopiesIntact(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		c := rig.Start(t, 3, 1)
 		created, err := c.Node(1).Topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Replicas: 1})
@@ -132,13 +132,13 @@ func TestCanceledCallsLeaveTheOtherCopiesIntact(t *testing.T) {
 		rig.Pass(time.Millisecond)
 
 		for i := 2; i < 100; i++ {
-			ctx, cancel := context.WithCancel(t.Context())
+			ctx, cancel := context.WithTimeout(t.Context(), time.Microsecond)
 			p.ProduceAsync(ctx, "orders", variedRecord(i+7), func(_ topic.Position, err error) {
-				assert.ErrorIs(t, err, context.Canceled)
+				assert.ErrorIs(t, err, context.DeadlineExceeded)
 			})
 			p.ProduceAsync(t.Context(), "orders", variedRecord(i), nil)
+			rig.Pass(time.Microsecond)
 			cancel()
-			rig.Pass(0)
 		}
 
 		c.Isolate(leader, false)

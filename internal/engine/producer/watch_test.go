@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/engine/producer"
 	"github.com/stelelog/stele/internal/engine/rig"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/raftlog"
@@ -49,8 +50,8 @@ func countedContext(parent context.Context) (counted, context.CancelFunc) {
 	return counted{Context: ctx, asked: make([]atomic.Int32, 1), denies: new(atomic.Bool)}, cancel
 }
 
-// Canceling a context ends its calls and no others, even one that starts just as it ends. A
-// context is watched once for all its calls.
+// With WithdrawOnCancel, canceling a context ends its calls and no others, even one that starts just as it
+// ends. A context is watched once for all its calls.
 //
 // Property: L4
 func TestCallsOfAContextEndWithIt(t *testing.T) {
@@ -60,6 +61,7 @@ func TestCallsOfAContextEndWithIt(t *testing.T) {
 		n := c.Leader("orders", 0)
 		group := n.Group(orders.Incarnation, 0)
 		p := rig.NewProducer(t, n, topic.ProducerConfig{MaxInFlight: 1})
+		(*producer.Producer)(p).WithdrawOnCancel()
 		_, err := p.Produce(t.Context(), "orders", rig.Record("kept")) // also caches the topic
 		require.NoError(t, err)
 		stays, cancel := countedContext(t.Context())

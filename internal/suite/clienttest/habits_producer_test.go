@@ -129,13 +129,11 @@ func TestAFailureThatNoCallbackReceivesIsReported(t *testing.T) {
 		require.NoError(h, p.Flush(h.Ctx))
 		require.Zero(h, lost(), "neither a success nor a failure with a callback counts")
 
-		// One request ends before the call, and the others before their records are stored.
+		// One request ends before the call, and the others reach their deadline before their records are stored.
 		p.ProduceAsync(h.canceled(), "t", record("early"), nil)
 		h.cutOff()
 		for i := range 199 {
-			request, finish := context.WithCancel(h.Ctx)
-			p.ProduceAsync(request, "t", record(i), nil)
-			finish()
+			p.ProduceAsync(h.Within(50*time.Millisecond), "t", record(i), nil)
 		}
 		virtual.Sleep(100 * time.Millisecond)
 		h.Heal()
@@ -144,11 +142,11 @@ func TestAFailureThatNoCallbackReceivesIsReported(t *testing.T) {
 
 		lines := h.callerLog.FilterMessageSnippet("has no callback").All()
 		require.Len(h, lines, 8, "one each time that the total doubles")
-		require.Contains(h, lines[7].ContextMap()["error"], "context canceled")
+		require.Contains(h, lines[7].ContextMap()["error"], "context deadline exceeded")
 
 		must(p.Produce(h.Ctx, "t", record("a success does not hide them")))
 		h.Allow(time.Minute)
 		h.Until("the problem is listed", func() bool { return h.problem("records_dropped") != "" })
-		require.Contains(h, h.problem("records_dropped"), "context canceled")
+		require.Contains(h, h.problem("records_dropped"), "context deadline exceeded")
 	})
 }

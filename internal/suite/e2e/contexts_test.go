@@ -5,6 +5,7 @@ package e2e
 import (
 	"context"
 	"iter"
+	"strings"
 	"testing"
 	"time"
 
@@ -104,7 +105,9 @@ func TestCallsEndOnCancelAndClose(t *testing.T) {
 		check := func(ctx context.Context, when string, interrupt func(), want error) {
 			results := map[string]chan error{}
 			for _, call := range calls {
-				if call.waits || interrupt == nil {
+				// A record that the producer has accepted outlives a cancellation.
+				outlives := want == context.Canceled && strings.HasSuffix(call.name, "Async")
+				if (call.waits && !outlives) || interrupt == nil {
 					result := make(chan error, 1)
 					results[call.name] = result
 					go func() { result <- call.call(ctx) }()

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/engine/producer"
 	"github.com/stelelog/stele/internal/testkit/feature"
 )
 
@@ -22,6 +23,7 @@ func BenchmarkExpiry(b *testing.B) {
 			f.Create(orders, stele.TopicConfig{})
 			p, err := f.Connect().NewProducer(stele.ProducerConfig{MaxBufferedBytes: 1 << 30})
 			require.NoError(b, err)
+			(*producer.Producer)(p).WithdrawOnCancel()
 			f.OK(p.Produce(f.Ctx, orders, stele.Record{}))
 			f.Kill(0)
 

@@ -17,6 +17,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/engine/producer"
 	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/internal/redact"
 )
@@ -191,6 +192,9 @@ func (s *Server) theProducer(acks stele.Acks) (*stele.Producer, error) {
 		if err != nil {
 			return nil, err
 		}
+
+		// A client that has hung up may send its lines again, so the unsent ones must not be appended later.
+		(*producer.Producer)(p).WithdrawOnCancel()
 		s.producer.byAcks[acks] = p
 	}
 	return s.producer.byAcks[acks], nil
