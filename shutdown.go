@@ -9,40 +9,35 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/engine/producer"
+	"github.com/stelelog/stele/internal/engine/wire"
 	"github.com/stelelog/stele/internal/node/crashes"
 	"github.com/stelelog/stele/internal/node/departure"
 	"github.com/stelelog/stele/internal/node/disposal"
 	"github.com/stelelog/stele/internal/node/insync"
+	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/raftlog"
 )
 
-// closeTimeout is the time that Shutdown gives Close. With default settings, the leadership
-// transfers take at most 8 s.
+// closeTimeout is the time that Close gets from Shutdown, or after a signal. With default settings, the
+// leadership transfers take at most 8 s.
 const closeTimeout = 15 * time.Second
-
-// deliveryTimeout is the part of closeTimeout in which producers may deliver their records.
-const deliveryTimeout = 5 * time.Second
 
 // Shutdown stops any node properly: it calls [Node.WaitToStop], and then [Node.Close]. A fixed member
 // thus waits until its stop costs no majority, and a disposable one until it has handed over its
 // replicas. A single node and a client do not wait. Stop your own work first, because calls that are
 // still in progress at the end fail with ErrClosed.
 //
-// After the wait, even a failed one, producers refuse new records and get up to five seconds to deliver
-// those that they hold. Their callbacks do not delay that. To allow more time, close the producers first.
-// From then on, the workers of queues take no jobs, and no failure of a handler counts as an attempt.
-//
 // ctx limits the wait, which otherwise lasts for as long as another node is down. So give it a fresh
 // deadline, also in a deferred call. If ctx is already canceled, as that of signal.NotifyContext is after
 // a signal, only its deadline counts. To stop without waiting, call Close.
 //
-// The node is closed even if the wait fails. The producers and Close share up to 15 seconds of their own,
-// so that leadership is still transferred: set the deadline that much before the process would be killed.
+// The node is closed even if the wait fails. Close gets up to 15 seconds of its own, so that records are still
+// delivered and leadership is transferred: set the deadline that much before the process would be killed.
 //
-// The error joins those of both calls. If records may not have been delivered, it gives their number and
-// has the outcome Unknown. After an error on a disposable member, keep its disk if you can.
-// Shutdown may be called again, and Close and Abort interrupt it.
+// The error joins those of both calls. After an error on a disposable member, keep its disk if you can.
+// Shutdown may be called again. Close ends its wait, and Abort interrupts all of it.
 func (n *Node) Shutdown(ctx context.Context) error {
 	if err := checkContext(ctx, "Node.Shutdown"); err != nil {
 		return err
@@ -59,22 +54,6 @@ func (n *Node) Shutdown(ctx context.Context) error {
 	closing, cancelClose := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 	defer cancelClose()
 	return errors.Join(unfinished, n.deliverAndClose(closing))
-}
-
-// deliverAndClose lets the host's producers deliver their records, and then calls Close.
-func (n *Node) deliverAndClose(ctx context.Context) error {
-	p := n.parts.Load()
-	if p == nil { // it has had no producer
-		return n.Close(ctx)
-	}
-	topics := p.topics.Internals()
-
-	delivering, cancel := context.WithTimeout(n.ctx, deliveryTimeout) // Close and Abort end n.ctx
-	defer cancel()
-	topics.FinishProducers(delivering)
-
-	err := n.Close(ctx) // it fails the records that are left
-	return errors.Join(topics.Undelivered(), err)
 }
 
 // withoutRecall returns a context that ends with ctx, except when this node interrupts the handlers of its queues.
@@ -339,16 +318,22 @@ func (n *Node) warnOfSkippedHandOver() {
 		"and stop such members with Node.Shutdown or -stop-wait", held...)
 }
 
-// Close shuts the node down gracefully. It tries once to transfer each leadership, and releases all
-// resources. Calls in progress, and records that are still in a producer, fail with ErrClosed. Close waits
-// for a hung disk sync even after ctx ends, because the directory must stay locked until the
-// sync returns.
+// Close shuts the node down gracefully, and releases all resources. Prefer [Node.Shutdown], which first waits
+// until the others can spare the node. A disposable member that is only closed logs what it leaves behind.
 //
-// Close first interrupts the handlers of queues, and returns their jobs without using up an attempt. That
-// takes at most two seconds, and at most half of the time that ctx has left.
+// Close takes these steps. Each but the last gets at most half of the time that ctx has left.
 //
-// Prefer [Node.Shutdown], which delivers those records. Close does not check that the others can spare the
-// node, and transfers no leadership if ctx has ended. A disposable member logs what it leaves behind.
+//  1. Producers refuse new records, and get up to five seconds to deliver those that they hold. Their
+//     callbacks do not delay that. To allow more time, close the producers first. From now on, the
+//     workers of queues take no jobs, and no failure of a handler counts as an attempt.
+//  2. The handlers of queues are interrupted, and their jobs are returned, in at most two seconds.
+//  3. It tries once to transfer each leadership. Calls in progress then fail with ErrClosed.
+//
+// If ctx is already canceled, as that of signal.NotifyContext is after a signal, Close instead takes up to
+// 15 seconds, or until the deadline of ctx if that is sooner. To stop at once, call [Node.Abort].
+//
+// If records may not have been delivered, the error gives their number and has the outcome Unknown. It also
+// has any failure that [Producer.Close] would return for a producer that is still open.
 //
 // A node that has started an archiver has a last point written before it interrupts handlers, in at most six
 // seconds. If its stop leaves no majority and the archive may lack writes, the first call returns an error
@@ -360,17 +345,77 @@ func (n *Node) warnOfSkippedHandOver() {
 // or Trace, shutdown continues in the background and the directory stays locked until that code
 // returns.
 //
-// Close is idempotent. A later call waits again and returns the result of the
-// shutdown; after Abort it does nothing.
+// Close is idempotent. A later call waits again and returns the result of the shutdown. Once a call
+// has closed the node, later calls leave out the failures of producers. After Abort it does nothing.
 //
-// Close gives up within about 250 ms of the end of ctx. It always waits for the callbacks of ServerTLS
-// and ClientTLS, for at most 100 ms for a connection, and never for Validate or the Propagator. Abort
+// Close gives up within about 250 ms of the end of ctx. It always waits for a hung disk sync, because the
+// directory must stay locked until the sync returns, and for the callbacks of ServerTLS and ClientTLS. It waits
+// for at most 100 ms for a connection, and never for Validate or the Propagator. Abort
 // waits for blocked host code without a limit, except for connections.
 func (n *Node) Close(ctx context.Context) error {
 	if err := checkContext(ctx, "Node.Close"); err != nil {
 		return err
 	}
 
+	// An earlier cancellation is the request to stop, and obeying it would turn every such stop into a crash.
+	if errors.Is(ctx.Err(), context.Canceled) {
+		uncanceled, release := withOnlyDeadline(ctx)
+		defer release()
+
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(uncanceled, closeTimeout)
+		defer cancel()
+	}
+
+	if n.aborted.Load() { // as after a crash, only the producers know what they have lost
+		return n.closeNow(ctx)
+	}
+	return n.deliverAndClose(ctx)
+}
+
+// deliverAndClose lets the host's producers deliver their records, and then closes the node.
+func (n *Node) deliverAndClose(ctx context.Context) error {
+	p := n.parts.Load()
+	if p == nil || n.lossReported.Load() { // it has had no producer, or is closed
+		return n.closeNow(ctx)
+	}
+	topics := p.topics.Internals()
+
+	delivering, cancel := n.stepOfClose(ctx)
+	defer cancel()
+	defer time.AfterFunc(producer.DeliveryTimeout, cancel).Stop()
+	topics.FinishProducers(delivering)
+
+	err := n.closeNow(ctx)       // it fails the records that are left
+	if notify.Closed(n.closed) { // otherwise more may fail, and a later call has the full count
+		n.lossReported.Store(true)
+	}
+
+	lost := topics.Undelivered()
+	if lost != nil && err != nil { // an error has only one outcome
+		err = wire.WithoutOutcome(err)
+	}
+	return errors.Join(lost, err)
+}
+
+// stepOfClose returns a context that leaves half of the time of ctx for the later steps of Close. Abort ends it.
+func (n *Node) stepOfClose(ctx context.Context) (context.Context, context.CancelFunc) {
+	var cancel context.CancelFunc
+	if deadline, ok := ctx.Deadline(); ok {
+		ctx, cancel = context.WithTimeout(ctx, time.Until(deadline)/2)
+	} else {
+		ctx, cancel = context.WithCancel(ctx)
+	}
+
+	unbind := context.AfterFunc(n.ctx, cancel)
+	return ctx, func() {
+		unbind()
+		cancel()
+	}
+}
+
+// closeNow is Close after the delivery.
+func (n *Node) closeNow(ctx context.Context) error {
 	closing, cancel := n.withoutRecall(ctx)
 	defer cancel()
 
@@ -390,6 +435,8 @@ func (n *Node) Close(ctx context.Context) error {
 // Abort stops the node like a crash, without transferring leadership or flushing. It returns
 // when the node has stopped. It is idempotent, and interrupts a Close in progress.
 func (n *Node) Abort() {
+	n.aborted.Store(true)
+
 	abort := func(p *parts) error {
 		p.aborted.Store(true)
 		p.host.Abort()
@@ -447,13 +494,8 @@ func (n *Node) recallJobs(ctx context.Context, p *parts) {
 		return
 	}
 
-	ctx, cancel := context.WithCancel(ctx)
+	ctx, cancel := n.stepOfClose(ctx)
 	defer cancel()
-	if deadline, ok := ctx.Deadline(); ok {
-		defer time.AfterFunc(time.Until(deadline)/2, cancel).Stop()
-	}
-
-	defer context.AfterFunc(n.ctx, cancel)()
 	p.topics.Internals().Stop().Recall(ctx)
 }
 

@@ -83,7 +83,7 @@ func TestShutdownCountsWhatItCannotDeliver(t *testing.T) {
 		stop  func(*habit)
 	}{
 		"timeout": {4900 * time.Millisecond, func(*habit) { virtual.Sleep(200 * time.Millisecond) }},
-		"Close":   {time.Second, func(h *habit) { _ = h.caller.Close(h.canceled()) }},
+		"Close":   {time.Second, func(h *habit) { _ = h.caller.Close(h.Within(0)) }},
 		"Abort":   {time.Second, func(h *habit) { h.caller.Abort() }},
 	} {
 		t.Run(name, func(t *testing.T) {

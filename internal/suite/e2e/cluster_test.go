@@ -290,7 +290,14 @@ func TestCloseAtAnyMoment(t *testing.T) {
 			var wg sync.WaitGroup
 			node := c.Node(i)
 			for range 3 {
-				wg.Go(func() { require.NoError(t, node.Close(t.Context())) })
+				wg.Go(func() {
+					err := node.Close(t.Context())
+					if hasMajority := i < c.Size()-1; hasMajority || err == nil {
+						require.NoError(t, err)
+					} else {
+						require.ErrorContains(t, err, "may not have been delivered")
+					}
+				})
 			}
 			wg.Wait()
 			c.Close(i)

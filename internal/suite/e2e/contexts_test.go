@@ -135,7 +135,14 @@ func TestCallsEndOnCancelAndClose(t *testing.T) {
 		check(ctx, "canceled before", nil, context.Canceled)
 		for range canceled {
 		}
-		check(c.T.Context(), "closed while waiting", func() { c.Close(0) }, stele.ErrClosed)
+
+		// With time to deliver the records, Close would outlast the timeouts of the other calls.
+		noTime, release := context.WithTimeout(c.T.Context(), 0)
+		defer release()
+		check(c.T.Context(), "closed while waiting", func() {
+			require.ErrorIs(c.T, n.Close(noTime), stele.ErrClosed, "the records have failed")
+			c.Close(0)
+		}, stele.ErrClosed)
 		check(c.T.Context(), "closed before", nil, stele.ErrClosed)
 		for range closed {
 		}

@@ -10,6 +10,7 @@ import (
 	"log/slog"
 	"net"
 	"runtime"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -227,7 +228,13 @@ func requireCloseTimesOut(c *testcluster.Cluster) {
 	err := c.Node(0).Close(ctx)
 	require.Less(c.T, time.Since(begun), 1500*time.Millisecond)
 	require.ErrorIs(c.T, err, context.DeadlineExceeded)
-	require.Equal(c.T, stele.OutcomeRetry, stele.OutcomeOf(err))
+
+	want := stele.OutcomeRetry
+	if strings.Contains(err.Error(), "may not have been delivered") { // the blocked code holds a record
+		want = stele.OutcomeUnknown
+	}
+	require.Equal(c.T, want, stele.OutcomeOf(err))
+
 	c.Close(0)
 	c.Start(0)
 }
