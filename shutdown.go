@@ -17,6 +17,7 @@ import (
 	"github.com/stelelog/stele/internal/node/insync"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -327,7 +328,9 @@ func (n *Node) warnOfSkippedHandOver() {
 //     callbacks do not delay that. To allow more time, close the producers first. From now on, the
 //     workers of queues take no jobs, and no failure of a handler counts as an attempt.
 //  2. The handlers of queues are interrupted, and their jobs are returned, in at most two seconds.
-//  3. It tries once to transfer each leadership. Calls in progress then fail with ErrClosed.
+//  3. If the stop would cost a majority while another member has jobs, pending records or open consumers,
+//     Close waits up to three seconds for that member. Members that close together thus finish their work.
+//  4. It tries once to transfer each leadership. Calls in progress then fail with ErrClosed.
 //
 // If ctx is already canceled, as that of signal.NotifyContext is after a signal, Close instead takes up to
 // 15 seconds, or until the deadline of ctx if that is sooner. To stop at once, call [Node.Abort].
@@ -465,7 +468,7 @@ func (n *Node) awaitCallbacks(ctx context.Context) (err error) {
 }
 
 // beginShutdown starts the shutdown, once. n.closed is closed when it is complete.
-// ctx limits the time in which jobs are returned.
+// ctx limits the time in which jobs are returned, and the wait for busy members.
 func (n *Node) beginShutdown(ctx context.Context, endHost func(*parts) error) {
 	p := n.parts.Load()
 	if p != nil {
@@ -482,6 +485,8 @@ func (n *Node) beginShutdown(ctx context.Context, endHost func(*parts) error) {
 			defer close(n.closed)
 			if p != nil {
 				n.recallJobs(ctx, p)
+				n.workEnded.Store(true)
+				n.awaitBusyMembers(ctx, p)
 			}
 			n.result = n.shutdown(endHost)
 		}()
@@ -497,6 +502,24 @@ func (n *Node) recallJobs(ctx context.Context, p *parts) {
 	ctx, cancel := n.stepOfClose(ctx)
 	defer cancel()
 	p.topics.Internals().Stop().Recall(ctx)
+}
+
+// awaitBusyMembers keeps the node's replicas running for a moment, if other members need them to finish their work.
+func (n *Node) awaitBusyMembers(ctx context.Context, p *parts) {
+	if ctx.Err() != nil || n.client != nil || n.failure() != nil {
+		return
+	}
+
+	ctx, cancel := n.stepOfClose(ctx)
+	defer cancel()
+	insync.AwaitBusy(ctx, p.view(), n.ids().Node, n.askBrief)
+}
+
+// activity returns what another member's awaitBusyMembers needs to know of this node.
+func (n *Node) activity(p *parts) status.Activity {
+	topics := p.topics.Internals()
+	working := topics.Stop().Holding() || topics.Delivering() || p.groups.Stats().Consumers > 0
+	return status.Activity{Busy: working && !n.workEnded.Load(), Closing: n.isClosed()}
 }
 
 // shutdown stops the node and releases its resources. endHost closes or aborts the raft host.

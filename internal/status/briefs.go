@@ -14,10 +14,19 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// A Brief is the part of a Report on which moves depend.
+// A Brief is the part of a Report on which moves and the stops of other members depend.
 type Brief struct {
 	standing.Facts
+	Activity
 	Machines []Machine
+}
+
+// An Activity tells a member that closes whether to wait for this one. Releases up to 0.13.0 leave it out.
+type Activity struct {
+	// Busy says that the node has jobs, pending records or open consumers, and so needs majorities to finish them.
+	Busy bool `json:",omitempty"`
+	// Closing says that the node is about to stop its replicas.
+	Closing bool `json:",omitempty"`
 }
 
 const (

@@ -122,6 +122,9 @@ func (s *Stop) Stay() {
 	s.resumed.Broadcast()
 }
 
+// Holding reports whether the node may hold a lease.
+func (s *Stop) Holding() bool { return s.holders.Load() > 0 }
+
 // AddHolders changes the number of parties that may hold a lease. A party must be counted before it checks
 // Reason and asks for a lease.
 func (s *Stop) AddHolders(n int64) {

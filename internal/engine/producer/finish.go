@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -51,6 +52,11 @@ type finish struct {
 func (p *Producer) GiveToHost() { p.ofHost.Store(true) }
 
 func (p *Producer) finishing() bool { return p.pool.finish.begun.Load() && p.ofHost.Load() }
+
+// Delivering reports whether one of the host's producers has records without a result.
+func (pool *Pool) Delivering() bool {
+	return slices.ContainsFunc(pool.all(), func(p *Producer) bool { return p.ofHost.Load() && p.buffer.taken() > 0 })
+}
 
 // Finish makes the host's producers refuse new records, and waits until the others have their results or
 // ctx ends. It does not wait for callbacks, so a callback may call it. The records get only one

@@ -15,7 +15,7 @@ func (n *Network) report(_ context.Context, q request) ([]byte, error) {
 	}
 	if string(q.body) == status.BriefRequest && !isClient(q.from.Node) {
 		brief := n.cfg.Brief()
-		return status.Report{Facts: brief.Facts, Machines: brief.Machines}.Encode()
+		return status.Report{Facts: brief.Facts, Activity: brief.Activity, Machines: brief.Machines}.Encode()
 	}
 
 	r := n.cfg.Report()
