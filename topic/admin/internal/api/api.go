@@ -30,4 +30,6 @@ type AnswerError struct {
 	Error   string `json:"error"`
 	Outcome string `json:"outcome"`        // retry, refused or unknown
 	Code    string `json:"code,omitempty"` // stable, such as topic_not_found
+	// Results has the result of each line of a request to produce, in the form of a response without failures.
+	Results string `json:"results,omitempty"`
 }

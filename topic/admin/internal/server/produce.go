@@ -75,11 +75,18 @@ func (s *Server) produce(ctx context.Context, w http.ResponseWriter, r *http.Req
 	}
 	s.explain(results, name)
 
-	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	limitTime(w, r)
 	s.lastOfConnection(w)
+	if err := summarize(results); err != nil {
+		failure := ErrorOf(err)
+		failure.Results = string(encodeResults(results))
+		writeJSON(w, StatusOf(err), failure)
+		return sent(err)
+	}
+
+	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	_, _ = w.Write(encodeResults(results)) // a client that went away needs no answer
-	return sent(summarize(results))
+	return nil
 }
 
 // summarize returns an error, with the outcome of the request as a whole, if any record failed.
@@ -88,10 +95,24 @@ func summarize(results []api.Result) error {
 	if i < 0 {
 		return nil
 	}
-	if slices.ContainsFunc(results, func(r api.Result) bool { return r.Err == nil || outcomeOf(r.Err) == stele.OutcomeUnknown }) {
-		return &requestError{http.StatusInternalServerError, stele.OutcomeUnknown, "some records may have been appended"}
+
+	var stored, unknown int
+	for _, r := range results {
+		switch {
+		case r.Err == nil:
+			stored++
+		case outcomeOf(r.Err) == stele.OutcomeUnknown:
+			unknown++
+		}
 	}
-	return results[i].Err
+	if stored == 0 && unknown == 0 {
+		return results[i].Err
+	}
+
+	// Any other status would say that nothing was stored, and after 503 a proxy would store the lines again.
+	text := fmt.Sprintf("%d of %d lines were stored, and %d more may have been; line %d: %v",
+		stored, len(results), unknown, i+1, results[i].Err)
+	return &requestError{http.StatusInternalServerError, stele.OutcomeUnknown, text}
 }
 
 // linesOf makes a record of each line. What is before the first separator is
@@ -262,7 +283,7 @@ func (e *notedError) Unwrap() error { return e.error }
 
 var errBehind = &requestError{http.StatusServiceUnavailable, stele.OutcomeRetry, "not sent: a record before it failed"}
 
-// encodeResults writes runs of equal results; docs/admin.md has the form.
+// encodeResults writes runs of equal results; the comment of package admin has the form.
 func encodeResults(results []api.Result) []byte {
 	var b []byte
 	for i := 0; i < len(results); {

@@ -114,14 +114,14 @@ func TestAPI(t *testing.T) {
 		{"POST /topics/lines/records?partition=1", "a\n\nb", 200, "ok 3 1 0\nend 3\n"},
 		{"POST /topics/lines/records?key-separator=:", "k:1\nk:2\n", 200, "ok 2 "},
 		{"POST /topics/lines/records", "", 200, "end 0\n"},
-		{"POST /topics/lines/records?partition=2", "a\n", 200, "refused 1 topic: produce to lines/2: there is no partition 2: lines has partitions 0 to 1\nend 1\n"},
+		{"POST /topics/lines/records?partition=2", "a\n", 400, `"refused 1 topic: produce to lines/2: there is no partition 2: lines has partitions 0 to 1\nend 1\n"`},
 		{"POST /topics/lines/records?partition=-1", "a\n", 400, "want 0 to"},
 		{"POST /topics/lines/records?partiton=1", "a\n", 400, `unknown parameter \"partiton\"`},
 		{"POST /topics/lines/records?timeout=1h", "a\n", 400, "up to 5m0s"},
 		{"POST /topics/lines/records", strings.Repeat("\n", api.MaxRecords+1), 400, "want at most 100000"},
 		{"POST /topics/lines/records", strings.Repeat("x", api.MaxBody+1), 413, `"outcome":"refused"`},
-		{"POST /topics/lines/records?partition=0", "a\n" + strings.Repeat("x", api.MaxRecord+1) + "\nb\n", 200, "ok 1 0 "},
-		{"POST /topics/nosuch/records", "a\nb\n", 200, "refused 2 "},
+		{"POST /topics/lines/records?partition=0", "a\n" + strings.Repeat("x", api.MaxRecord+1) + "\nb\n", 500, "ok 1 0 "},
+		{"POST /topics/nosuch/records", "a\nb\n", 404, "refused 2 "},
 		{"GET /topics/lines/records?partition=1&from=1&n=1", "", 200, `,"value":""}` + "\n" + `{"next":2}`},
 		{"GET /topics/lines/records?partition=2", "", 400, "there is no partition 2"},
 		{"GET /topics/lines/records?partition=1&from=7000", "", 400, "out of range"},
@@ -131,7 +131,7 @@ func TestAPI(t *testing.T) {
 		{"DELETE /topics/nosuch", "", 404, "no such topic"},
 		{"GET /status?topic=lines", "", 200, `"role":"leader-active"`},
 		{"DELETE /topics/lines", "", 204, ""},
-		{"POST /topics/lines/records?partition=1", "a\n", 200, "refused 1 "},
+		{"POST /topics/lines/records?partition=1", "a\n", 404, "refused 1 "},
 	} {
 		method, path, _ := strings.Cut(c.request, " ")
 		status, text := l.do(t, method, path, c.body)
