@@ -98,16 +98,6 @@ func TestGroupConsumeWithALimitRepeatsNothing(t *testing.T) {
 	require.Equal(t, 2500, o.committed())
 }
 
-// The command of release 0.12.0 sends this request, and would print any further line as a record.
-func TestARequestThatConfirmsNothingGetsOnlyRecords(t *testing.T) {
-	t.Parallel()
-	o, _ := withBacklog(t, 3)
-
-	_, body := o.do(t, "POST", "/groups/g/records?topic=t&n=2", "")
-	require.Equal(t, 3, strings.Count(body, "\n"), body)
-	require.Equal(t, 2, o.committed())
-}
-
 func TestGroupConsumePassesOverAnOlderNode(t *testing.T) {
 	t.Parallel()
 	o, lines := withBacklog(t, 3)

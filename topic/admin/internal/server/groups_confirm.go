@@ -11,7 +11,7 @@ import (
 )
 
 // Records that a node has sent may still be in a socket's buffer when their receiver dies. So the
-// receiver can ask for a line after each batch, and confirm that line in a second request. The
+// node sends a line after each batch, and the receiver confirms that line in a second request. The
 // confirmation cannot travel in the body of the first request, because proxies buffer a whole body.
 
 // confirmations holds the batches that await their confirmation, at most one for each request in
