@@ -187,10 +187,15 @@ func (w *load) post(ctx context.Context, node, url string, body []byte) (text st
 	switch {
 	case err != nil:
 		return "", false, broken(node, ctx, err)
-	case answer.StatusCode != http.StatusOK:
-		return "", false, told(node, answer.Status, all)
+	case answer.StatusCode == http.StatusOK:
+		return string(all), false, nil
 	}
-	return string(all), false, nil
+
+	var failed struct{ Results string }
+	if json.Unmarshal(all, &failed) == nil && failed.Results != "" {
+		return failed.Results, false, nil
+	}
+	return "", false, told(node, answer.Status, all)
 }
 
 // settle enters a produce response, in the format of examples/cluster, into the ledger.

@@ -65,6 +65,7 @@ type recordLine struct {
 	Key, Value string
 	Attempt    int
 	Receipt    string
+	Batch      string // ends a batch of a group
 
 	Error   *string
 	Outcome string
@@ -215,7 +216,11 @@ func (p *pipeline) transform(ctx context.Context, node int) {
 
 func (p *pipeline) consume(ctx context.Context, node int) {
 	floors := p.ledger.offsets()
-	p.join(ctx, node, groupPath+"/records"+memberQuery, func(r *recordLine) {
+	p.join(ctx, node, groupPath+"/records"+memberQuery+"&confirm=true", func(r *recordLine) {
+		if r.Batch != "" {
+			p.request(ctx, node, http.MethodPost, groupPath+"/confirm?batch="+r.Batch, nil, nil)
+			return
+		}
 		p.ledger.delivered(r.place(), r.order(), floors[r.Partition])
 	})
 }

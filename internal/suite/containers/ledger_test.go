@@ -4,6 +4,7 @@ package containers
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -95,6 +96,11 @@ func (l *ledger) write(node string, done <-chan struct{}) {
 
 		value := fmt.Sprint(node, "-", n)
 		result, err := l.api.call(node, "POST", "/topics/"+ledgerTopic+"/records?partition=0", value)
+		if refusal, ok := errors.AsType[*statusError](err); ok {
+			var failed struct{ Results string }
+			_ = json.Unmarshal([]byte(refusal.body), &failed) // without results, the outcome counts as unknown
+			result = failed.Results
+		}
 		l.record(node, value, result, err)
 	}
 }
