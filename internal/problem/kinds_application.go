@@ -28,7 +28,7 @@ var (
 		OfClients: true,
 		Title:     "Records that node {node} produces to {topic} fail, and the program is not notified",
 		Advice: "Fix the cause shown in the detail. " +
-			"If the cause is the canceled context of a request, pass `context.WithoutCancel(ctx)`. " +
+			"If the cause is the context of a request, which had ended or had too short a deadline, pass `context.WithoutCancel(ctx)`. " +
 			"To be notified of each failure, give `ProduceAsync` a callback and use `AcksQuorum`. " +
 			"The problem ends ten minutes after the last failure.",
 	}
