@@ -90,6 +90,16 @@ func TestQuarantineCommands(t *testing.T) {
 	require.NoError(t, json.Unmarshal([]byte(out), &again))
 	require.EqualValues(t, 3, again.Partitions[0].Found)
 
+	// A restore that fails once its topic exists is an error, and still says how far it came.
+	mustRun(t, "", "create", "-topic", "other", "-partitions", "1", "-http", http)
+	mustRun(t, "foreign\n", "produce", "-topic", "other", "-http", http)
+	status, body := l.do(t, "POST", "/quarantine/restore", `{"dirs":["`+entry+`"],"topic":"other","resume":true}`)
+	require.Equal(t, 409, status, body)
+	require.Contains(t, body, `"code":"restore_incomplete"`)
+	code, out, errs = step("restore", "-topic", "other", "-resume")
+	require.Equal(t, 1, code, errs)
+	require.Contains(t, out, "other: 0 records in 1 partition\n")
+
 	l.stopNode(t)
 	here = []string{"-dir", l.dir, "-entry", entry}
 	require.Contains(t, mustRun(t, "", "quarantine", "list", "-dir", l.dir), entry)

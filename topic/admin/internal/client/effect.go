@@ -14,6 +14,19 @@ func (e *EffectError) Unwrap() error { return e.RemoteError }
 type failure struct {
 	api.AnswerError
 	api.WithEffect
+	Incarnation *string `json:"incarnation"` // only an api.RestoreAnswer has it
+}
+
+// result returns the part of the failure's body that says how far the request came, or nil. It has the form of
+// the response to a success, and includes the error, so the caller reads it in the same way.
+func (f failure) result(body []byte) []byte {
+	switch {
+	case f.Results != "":
+		return []byte(f.Results)
+	case f.Code == "restore_incomplete" && f.Incarnation != nil:
+		return body
+	}
+	return nil
 }
 
 func (f failure) err() error {

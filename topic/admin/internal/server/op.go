@@ -256,6 +256,8 @@ func (s *Server) serve(o *Op, w http.ResponseWriter, r *http.Request) error {
 		writeJSON(w, StatusOf(err), withEffect(ErrorOf(err), effect))
 		return sent(err)
 	case err != nil:
+	case restoreFailure(result) != nil:
+		writeJSON(w, StatusOf(restoreFailure(result)), result)
 	case o.Result != nil:
 		writeJSON(w, o.Status, withEffect(result, effect))
 	case effect != nil && strings.Contains(r.Header.Get("Prefer"), api.PreferEffect):
@@ -283,8 +285,8 @@ func (s *Server) CallWithEffect(
 	err = s.perform(w, r, o, values, func(ctx context.Context, in any, found *api.Effect) (err error) {
 		effect = found
 		result, err = o.call(s, context.WithValue(ctx, effectKey{}, found), in)
-		if a, ok := result.(api.RestoreAnswer); ok && a.Error != "" { // a failure with status 200
-			return sent(&requestError{http.StatusOK, stele.OutcomeUnknown, a.Error})
+		if failed := restoreFailure(result); failed != nil { // the result reports it
+			return sent(failed)
 		}
 		return err
 	})

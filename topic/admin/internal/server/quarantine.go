@@ -77,7 +77,15 @@ func (o *recordWriter) quarantined(ctx context.Context, reader *topic.Quarantine
 	return nil
 }
 
-// restoreQuarantined answers 200 as soon as a topic is there, with how far it came.
+// restoreFailure returns the error in the result of restoreQuarantined, or nil for any other result.
+func restoreFailure(result any) error {
+	if a, ok := result.(api.RestoreAnswer); ok && a.Error != "" {
+		return &requestError{http.StatusConflict, stele.OutcomeUnknown, a.Error}
+	}
+	return nil
+}
+
+// restoreQuarantined puts a failure into its result once the topic exists, so that the caller learns how far it came.
 func (s *Server) restoreQuarantined(ctx context.Context, in struct{ Body api.RestoreRequest }) (api.RestoreAnswer, error) {
 	q := in.Body
 	done, err := s.node.RestoreQuarantined(ctx, stele.RestoreConfig{
