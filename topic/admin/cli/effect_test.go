@@ -262,7 +262,7 @@ func TestEveryDestructiveCommandHasADryRun(t *testing.T) {
 	o.out("create -topic t -keep-age 1h")
 	byHand := map[string][2]string{
 		"deleteTopic":        {"delete -topic t", "permanently deletes"},
-		"setRetention":       {"retain -topic t -keep-bytes 1GB", "removes the limit that is not given"},
+		"setRetention":       {"retain -topic t -keep-bytes 1GB", "changes 1 setting of the topic t"},
 		"resizeTopic":        {"resize -topic t -partitions 9", "gives t 9 partitions"},
 		"decommission":       {"decommission -name a", "in the way"},
 		"putKey":             {"kv put -store s -key k -value v", "dry run: "},

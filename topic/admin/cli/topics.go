@@ -42,7 +42,7 @@ func runCreate(ctx context.Context, args []string, io console) error {
 		request := api.CreateRequest{
 			Partitions:  uint32(*partitions),
 			Replicas:    uint32(*replicas),
-			KeepRequest: keep(),
+			KeepRequest: api.Keeps(*keep),
 			Compaction:  *compaction,
 		}
 		if err := c.CallJSON(ctx, http.MethodPost, client.TopicPath(*topic, ""), settings(), request, &t); err != nil {
@@ -59,26 +59,39 @@ func runCreate(ctx context.Context, args []string, io console) error {
 }
 
 // keepFlags are those that say what a topic keeps.
-func keepFlags(f *flags) func() api.KeepRequest {
-	age := f.Duration("keep-age", 0, "remove records that were appended longer ago than this `duration`, such as 7d; 0 means no limit")
-	bytes := new(int64)
-	cmdline.BytesVar(f.FlagSet, bytes, "keep-bytes",
+func keepFlags(f *flags) *stele.Retention {
+	keep := new(stele.Retention)
+	cmdline.DurationVar(f.FlagSet, &keep.Age, "keep-age", 0,
+		"remove records that were appended longer ago than this `duration`, such as 7d; 0 means no limit")
+	cmdline.BytesVar(f.FlagSet, &keep.Bytes, "keep-bytes",
 		"remove a partition's oldest records, but keep at least this `size`, such as 10GB; 0 means no limit")
-	return func() api.KeepRequest { return api.Keeps(stele.Retention{Age: *age, Bytes: *bytes}) }
+	return keep
 }
 
 const retainAbout = `
-Retain replaces a topic's retention limits. Without -keep-age and -keep-bytes, the topic
-keeps all records. Records beyond the new limits are permanently deleted within seconds.
+Retain changes a topic's retention limits. A limit that you do not name stays, and 0 removes
+one. Records beyond the new limits are permanently deleted within seconds.
 `
 
 func runRetain(ctx context.Context, args []string, io console) error {
 	f := newFlags("retain", retainAbout, io)
 	keep := keepFlags(f)
 	f.destructive()
+
 	return f.askTopic(args, func(c *client.Client, topic string) error {
+		var limits api.RetainRequest
+		if f.given("keep-age") {
+			limits.KeepAge = new(keep.Age.String())
+		}
+		if f.given("keep-bytes") {
+			limits.KeepBytes = &keep.Bytes
+		}
+		if limits == (api.RetainRequest{}) {
+			return cmdline.Usagef("want -keep-age, -keep-bytes or both; 0 removes a limit")
+		}
+
 		var t changedTopic
-		if err := f.change(ctx, c, http.MethodPut, client.TopicPath(topic, "/retention"), nil, keep(), &t); err != nil {
+		if err := f.change(ctx, c, http.MethodPut, client.TopicPath(topic, "/retention"), nil, limits, &t); err != nil {
 			return err
 		}
 		return f.show(t, "%s keeps %s\n", t.Name, t.KeepRequest)

@@ -31,6 +31,12 @@ type KeepRequest struct {
 	KeepBytes int64  `json:"keep_bytes,omitempty"` // of each partition
 }
 
+// RetainRequest changes a topic's retention. A limit that is absent stays, and 0 removes one.
+type RetainRequest struct {
+	KeepAge   *string `json:"keep_age,omitempty"`   // see ParseDuration
+	KeepBytes *int64  `json:"keep_bytes,omitempty"` // of each partition
+}
+
 // CreateRequest is what a topic's creator decides; 0 is the library's default.
 type CreateRequest struct {
 	Partitions    uint32 `json:"partitions"`

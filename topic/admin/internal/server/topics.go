@@ -38,7 +38,8 @@ func topicOps() []declaration {
 			"restore a deleted topic during its grace period").command("undelete", printUndeleted).op().needs(auth.Delete).form(topicPage),
 		unary("resizeTopic", "PUT /topics/{topic}/size", Change, (*Server).resizeTopic, "add partitions or change the replica count").
 			effect((*Server).resizeEffect).op().needs(auth.Alter),
-		unary("setRetention", "PUT /topics/{topic}/retention", Change, (*Server).setRetention, "replace a topic's retention limits").
+		unary("setRetention", "PUT /topics/{topic}/retention", Change, (*Server).setRetention,
+			"change a topic's retention limits\nThe body must name a limit. A limit that it omits stays, and 0 removes one.").
 			effect((*Server).setRetentionEffect).op().needs(auth.Alter),
 		unary("compactTopic", "POST /topics/{topic}/compact", Change, (*Server).compactTopic,
 			"remove superseded records from a compacted topic now").
@@ -118,12 +119,31 @@ func (s *Server) createTopic(ctx context.Context, in createTopicIn) (api.TopicAn
 	}, in.topicSettings)))
 }
 
-func (s *Server) setRetention(ctx context.Context, in topicWith[api.KeepRequest]) (api.TopicAnswer, error) {
-	keep, err := retentionOf(in.Body)
+// limitsOf returns the settings that a request names.
+func limitsOf(r api.RetainRequest) (limits topicSettings, _ error) {
+	if r.KeepAge == nil && r.KeepBytes == nil {
+		return limits, badRequest("want keep_age, keep_bytes or both; 0 removes a limit")
+	}
+
+	// An empty text is an error, because a script's unset variable must not remove the limit.
+	if r.KeepAge != nil {
+		age, err := units.ParseDuration(*r.KeepAge)
+		if err != nil {
+			return limits, badRequest("keep_age %q: want a duration such as 168h, or 0 for no limit", *r.KeepAge)
+		}
+		limits.KeepAge = &age
+	}
+
+	limits.KeepBytes = (*Bytes)(r.KeepBytes)
+	return limits, nil
+}
+
+func (s *Server) setRetention(ctx context.Context, in topicWith[api.RetainRequest]) (api.TopicAnswer, error) {
+	limits, err := limitsOf(in.Body)
 	if err != nil {
 		return api.TopicAnswer{}, err
 	}
-	return topicAnswer(s.node.SetRetention(ctx, in.Topic, keep))
+	return topicAnswer(s.node.UpdateTopic(ctx, in.Topic, func(c *stele.TopicConfig) { *c = withSettings(*c, limits) }))
 }
 
 var errOneSize = badRequest("want either partitions or replicas")
