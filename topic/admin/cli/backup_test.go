@@ -87,3 +87,31 @@ func TestRestoreSaysThatItMovedAGroup(t *testing.T) {
 		require.Equal(t, addr == proxy.addr, strings.Contains(errs, "sending pieces"))
 	}
 }
+
+func TestAChainLosesNoTopicInSilence(t *testing.T) {
+	t.Parallel()
+	o := newOperator(t)
+	full := filepath.Join(t.TempDir(), "full")
+	more := filepath.Join(t.TempDir(), "more")
+	o.out("create -topic t")
+	o.out("create -topic old")
+	o.fill(0, noise(100_000))
+	o.out("backup -out '" + full + "'")
+
+	increment := "backup -topics t -since '" + full + "' -out '" + more + "'"
+	o.fails(increment, `"old"`)
+	require.NoFileExists(t, more)
+
+	o.out("delete -topic old")
+	o.out(increment)
+
+	proxy := startProxy(t, o.url)
+	proxy.set(40_000, nil)
+	for _, addr := range []string{o.url, proxy.addr} {
+		o.out("delete -topic t")
+		code, out, errs := runHere(t.Context(), nil, "restore", "-json", "-http", addr, full, more)
+		require.Zero(t, code, errs)
+		require.JSONEq(t, `{"topics":["t"],"left_out":["old"]}`, out)
+		require.Contains(t, errs, "left out because the last backup lacks them: old\n")
+	}
+}

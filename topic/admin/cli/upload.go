@@ -53,7 +53,11 @@ func upload(ctx context.Context, c *client.Client, query url.Values, r io.Reader
 		}
 	}
 
-	return api.RestoredBackup{Topics: append([]string{}, u.Topics...), Skipped: u.Skipped}, err
+	return api.RestoredBackup{
+		Topics:  append([]string{}, u.Topics...),
+		Skipped: u.Skipped,
+		LeftOut: u.LeftOut,
+	}, err
 }
 
 // isLost reports whether a request has not reached the node with the upload, or its response was lost.

@@ -185,5 +185,6 @@ func (s *Server) continueUpload(ctx context.Context, in pieceIn) (api.Upload, er
 		Done:     true,
 		Topics:   u.restored.Topics,
 		Skipped:  u.restored.Skipped,
+		LeftOut:  u.restored.LeftOut,
 	}, u.err
 }
