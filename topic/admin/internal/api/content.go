@@ -39,9 +39,10 @@ type Content struct {
 	Cut       bool     `json:"cut,omitempty"` // something was cut short
 }
 
-// A Header is a record's header.
+// A Header is a record's header. In a RecordLine, a key that is not UTF-8 is in Key64, and Key is empty.
 type Header struct {
 	Key     string  `json:"key"`
+	Key64   []byte  `json:"key64,omitempty"`
 	Value   *string `json:"value,omitempty"`
 	Value64 []byte  `json:"value64,omitempty"`
 }

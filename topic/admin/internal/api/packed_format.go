@@ -23,7 +23,7 @@ import (
 //	  version   little-endian      uvarint     varint    varint, ms
 //
 // The key and the value each consist of a uvarint, which is 0 for null and otherwise the length plus 1,
-// and their bytes.
+// and their bytes. A packed record has no headers; see PreferHeaders.
 const (
 	packedVersion = 1
 	packedHead    = 5
@@ -33,6 +33,8 @@ const (
 const (
 	// PreferPacked, in the header Prefer, asks for packed records from any operation that streams records, and from scan.
 	PreferPacked = "records=packed"
+	// PreferHeaders, together with PreferPacked, asks for a line in place of each packed record that would lack headers.
+	PreferHeaders = "headers=lines"
 	// PackedType is the media type of a response that may have packed records.
 	PackedType = "application/vnd.stele.records"
 )
@@ -46,9 +48,10 @@ type RawRecord struct {
 	Offset     int64
 	Timestamp  int64 // ms since 1970 UTC
 	Key, Value []byte
+	Headers    []stele.Header
 }
 
-// RawOf returns the part of a record that travels. It refers to the record's key and value.
+// RawOf returns the part of a record that travels. It refers to the record's key, value and headers.
 func RawOf(partition uint32, at stele.Offset, r *stele.Record) RawRecord {
 	return RawRecord{
 		Partition: partition,
@@ -56,6 +59,7 @@ func RawOf(partition uint32, at stele.Offset, r *stele.Record) RawRecord {
 		Timestamp: r.Timestamp.UnixMilli(),
 		Key:       r.Key,
 		Value:     r.Value,
+		Headers:   r.Headers,
 	}
 }
 
@@ -88,6 +92,7 @@ func (r *RawRecord) unpack(body []byte) error {
 	r.Timestamp = d.Varint()
 	r.Key = takeNullable(&d)
 	r.Value = takeNullable(&d)
+	r.Headers = nil
 	return d.End()
 }
 

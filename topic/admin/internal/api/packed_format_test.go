@@ -80,3 +80,11 @@ func FuzzRecordReader(f *testing.F) {
 		require.True(t, bytes.HasPrefix(response, again))
 	})
 }
+
+func TestAPageThatIsCutOffInARecordsLineIsAnError(t *testing.T) {
+	const line = `{"partition":0,"offset":1,"timestamp":2,"headers":[{"key":"h"}]}` + "\n"
+	for n := range len(line) + 1 {
+		_, err := ReadPage(bytes.NewReader([]byte(line[:n])), func(*RawRecord) {})
+		require.ErrorIs(t, err, io.EOF, "after %d bytes", n)
+	}
+}

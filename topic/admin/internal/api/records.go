@@ -1,6 +1,8 @@
 package api
 
 import (
+	"cmp"
+	"regexp"
 	"unicode/utf8"
 
 	"github.com/stelelog/stele"
@@ -16,7 +18,14 @@ type RecordLine struct {
 	Key64     []byte  `json:"key64,omitempty"`
 	Value     *string `json:"value,omitempty"`
 	Value64   []byte  `json:"value64,omitempty"`
+
+	Headers []Header `json:"headers,omitempty"`
 }
+
+// IsRecordLine reports whether a line begins as an encoded RecordLine does.
+func IsRecordLine(line []byte) bool { return recordLineStart.Match(line) }
+
+var recordLineStart = regexp.MustCompile(`^\{"partition":\d+,"offset":\d+,"timestamp":`)
 
 // LineOf returns the line of a record.
 func LineOf(partition uint32, at stele.Offset, r *stele.Record) RecordLine {
@@ -28,17 +37,32 @@ func (r RawRecord) Line() RecordLine {
 	l := RecordLine{Partition: r.Partition, Offset: r.Offset, Timestamp: r.Timestamp}
 	l.Key, l.Key64 = TextOrBytes(r.Key)
 	l.Value, l.Value64 = TextOrBytes(r.Value)
+
+	for _, h := range r.Headers {
+		header := Header{Key: h.Key}
+		if !utf8.ValidString(h.Key) {
+			header = Header{Key64: []byte(h.Key)}
+		}
+		header.Value, header.Value64 = TextOrBytes(h.Value)
+		l.Headers = append(l.Headers, header)
+	}
 	return l
 }
 
 // Raw is the inverse of RawRecord.Line.
 func (l RecordLine) Raw() RawRecord {
+	var headers []stele.Header
+	for _, h := range l.Headers {
+		headers = append(headers, stele.Header{Key: cmp.Or(h.Key, string(h.Key64)), Value: bytesOf(h.Value, h.Value64)})
+	}
+
 	return RawRecord{
 		Partition: l.Partition,
 		Offset:    l.Offset,
 		Timestamp: l.Timestamp,
 		Key:       bytesOf(l.Key, l.Key64),
 		Value:     bytesOf(l.Value, l.Value64),
+		Headers:   headers,
 	}
 }
 

@@ -24,13 +24,25 @@ type ScanPage struct {
 }
 
 // ReadPage reads a response of scan, and calls each for its records in either form. A record is valid only
-// during that call. Packed records precede the line of the page, whose Records are then empty.
+// during that call. In a packed response, the records precede the line of the page, whose Records are then empty.
 func ReadPage(body io.Reader, each func(*RawRecord)) (page ScanPage, err error) {
 	records := NewRecordReader(body)
 	var record RawRecord
 	line, err := records.Next(&record)
-	for ; err == nil && line == nil; line, err = records.Next(&record) {
+	for ; err == nil && (line == nil || IsRecordLine(line)); line, err = records.Next(&record) {
+		if line != nil {
+			var l RecordLine
+			if err := json.Unmarshal(line, &l); err != nil {
+				return page, fmt.Errorf("%w: %w", ErrMalformed, err)
+			}
+			record = l.Raw()
+		}
 		each(&record)
+	}
+
+	// A record's line that lacks only its line feed would pass for the last page.
+	if IsRecordLine(line) {
+		return page, err
 	}
 
 	// A line without its line feed is whole JSON, has been cut off, or is the page of some other server.
