@@ -19,6 +19,7 @@ type produceIn struct {
 	topicRef
 	Partition *uint32 `param:"partition" help:"<number> of the partition (default: by key, and without one any)"`
 	Separator string  `param:"key-separator,empty" help:"what is before the first <separator> of a line is its key"`
+	Input     string  `param:"input" help:"<form> of each line: lines (default) for a value, or json for a record as consume sends it"`
 	Acks      string  `param:"acks" help:"acknowledgement <level>: quorum (default), leader or none"`
 }
 
@@ -57,7 +58,10 @@ func (s *Server) produce(ctx context.Context, w http.ResponseWriter, r *http.Req
 	if n := bytes.Count(body, []byte("\n")); n > api.MaxRecords {
 		return badRequest("the body has %d lines: want at most %d", n, api.MaxRecords)
 	}
-	records := linesOf(body, in.Separator)
+	records, keyed, err := in.recordsOf(body)
+	if err != nil {
+		return err
+	}
 	name := in.Topic
 
 	var results []api.Result
@@ -66,7 +70,7 @@ func (s *Server) produce(ctx context.Context, w http.ResponseWriter, r *http.Req
 		results = inBatches(records, func(batch []stele.Record) ([]stele.Position, error) {
 			return producer.ProduceTo(ctx, name, *in.Partition, batch...)
 		})
-	case in.Separator == "" || len(records) == 1: // unlike ProduceAsync, Produce stays useful under overload
+	case !keyed || len(records) == 1: // unlike ProduceAsync, Produce stays useful under overload
 		results = inBatches(records, func(batch []stele.Record) ([]stele.Position, error) {
 			return producer.Produce(ctx, name, batch...)
 		})
