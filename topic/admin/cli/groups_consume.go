@@ -29,6 +29,8 @@ type recordBatch struct {
 	id      string
 	records int
 	output  bytes.Buffer // their lines
+
+	hasLineBreak bool // within a value
 }
 
 // joinGroup makes a request that lasts as long as a membership, and prints its records.
@@ -58,7 +60,11 @@ func (f *flags) joinGroup(ctx context.Context, c *client.Client, group, action s
 		ending = readBatches(stream, response.Body, f.json(), batches)
 	}()
 
+	printer := f.io.printer(f.json())
 	for batch := range batches {
+		if batch.hasLineBreak { // only this goroutine may write to standard error
+			printer.onLineBreak()
+		}
 		if err := f.printBatch(stream, m, batch); err != nil {
 			return err
 		}
@@ -83,13 +89,16 @@ func retryIfOutdated(err error, addr string) error {
 func readBatches(ctx context.Context, response io.Reader, asJSON bool, batches chan<- *recordBatch) error {
 	records := api.NewRecordReader(response)
 	var record api.RawRecord
-	for batch := new(recordBatch); ; {
+	batch := new(recordBatch)
+	printer := recordPrinter{json: asJSON, onLineBreak: func() { batch.hasLineBreak = true }}
+
+	for {
 		control, err := nextRecord(records, &record)
 		switch {
 		case err != nil:
 			return fmt.Errorf("read the response: %w", err)
 		case control == nil:
-			_ = showRecord(&batch.output, &record, asJSON) // a buffer does not fail
+			_ = printer.show(&batch.output, &record) // a buffer does not fail
 			batch.records++
 			continue
 		case control.Batch == "":

@@ -27,6 +27,10 @@ Produce appends each line of standard input as a record. A line ends with LF or 
 have up to 16 MiB. An empty line is an empty record. A leading byte order mark is dropped, and
 UTF-16 input with such a mark is converted to UTF-8.
 
+With -input json, each line is a record as "{cli} consume -json" prints it, of up to 17 MiB.
+The record keeps its key, value, headers and timestamp, and a missing value is a tombstone.
+Its partition and offset are ignored: the key or -partition selects the partition.
+
 If the topic refuses a blank line, as with a node's -require-json, the command skips the line.
 If it refuses any other line, the command stops. The error names that line and the lines
 that were acknowledged.
@@ -49,6 +53,7 @@ type producing struct {
 	client      *client.Client
 	topic       string
 	partition   int64 // -1: any
+	input       api.Input
 	separator   string
 	atLeastOnce bool
 	stripCR     bool
@@ -79,6 +84,8 @@ func runProduce(ctx context.Context, args []string, io console) error {
 	}
 	f.StringVar(&p.topic, "topic", "", "`name` of the topic")
 	f.Int64Var(&p.partition, "partition", -1, "`number` of the partition; -1 chooses by key, or any partition for a line without a key")
+	f.StringVar((*string)(&p.input), "input", string(api.InputLines),
+		"`form` of each line: lines for a value, or json for a record as consume -json prints it")
 	f.StringVar(&p.separator, "key-separator", "",
 		"use the text before the first `separator` in each line as the key; \\t means a tab (default: no keys)")
 	f.BoolVar(&p.atLeastOnce, "at-least-once", false, "resend lines whose outcome is unknown, which can create duplicates")
@@ -88,7 +95,7 @@ func runProduce(ctx context.Context, args []string, io console) error {
 	return f.ask(args, func() string {
 		var err error
 		p.acks, err = api.ParseAcks(*acks)
-		switch {
+		switch err = cmp.Or(err, p.input.Check(p.separator)); {
 		case err != nil:
 			return "-" + err.Error()
 		case p.topic == "":
@@ -198,14 +205,14 @@ func (p *producing) readBatch(r *bufio.Reader) (batch []line, err error) {
 			p.warn("line 1 contains a carriage return, which does not end a line: if the file's lines end with CR alone, convert them to LF")
 		}
 		p.sawKey = p.sawKey || bytes.Contains(text, []byte(p.separator))
-		if err == nil && len(text) > api.MaxRecord {
-			// The key's separator is no part of the record.
-			if key, value, ok := bytes.Cut(text, []byte(p.separator)); p.separator == "" || !ok || len(key)+len(value) > api.MaxRecord {
-				err = errors.New("it is too long")
-			}
+
+		if p.input == api.InputJSON {
+			err = p.checkJSON(text, err)
+		} else {
+			err = p.checkLine(text, err)
 		}
 		if err != nil {
-			return batch, fmt.Errorf("line %d: %w: a record holds at most %d bytes; it and what follows was not sent", p.lines, err, api.MaxRecord)
+			return batch, fmt.Errorf("%w; it and what follows was not sent", err)
 		}
 
 		batch = append(batch, line{p.lines, text})
@@ -215,6 +222,39 @@ func (p *producing) readBatch(r *bufio.Reader) (batch []line, err error) {
 		}
 	}
 	return batch, nil
+}
+
+// checkLine returns why the last line cannot be sent as a value, or nil. err is the error of reading it.
+func (p *producing) checkLine(text []byte, err error) error {
+	if p.lines == 1 && api.IsRecordLine(text) {
+		p.warn("line 1 looks like the output of consume -json, and is sent as a value: to copy the records themselves, use -input json")
+	}
+
+	if err == nil && len(text) > api.MaxRecord {
+		// The key's separator is no part of the record.
+		if key, value, ok := bytes.Cut(text, []byte(p.separator)); p.separator == "" || !ok || len(key)+len(value) > api.MaxRecord {
+			err = errors.New("it is too long")
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("line %d: %w: a record holds at most %d bytes", p.lines, err, api.MaxRecord)
+	}
+	return nil
+}
+
+// checkJSON is checkLine for a record as JSON. A node checks it too, but would refuse the whole request.
+func (p *producing) checkJSON(text []byte, err error) error {
+	if err == nil && len(text) >= api.MaxBody { // the request adds a line feed
+		err = errors.New("it is too long")
+	}
+	if err != nil {
+		return fmt.Errorf("line %d: %w: a line of JSON must have less than %d bytes", p.lines, err, api.MaxBody)
+	}
+
+	if _, err := api.ParseRecord(text); err != nil {
+		return fmt.Errorf("line %d is no record: %w", p.lines, err)
+	}
+	return nil
 }
 
 // readLine reads up to a line feed, or the end if there is anything before it.
@@ -375,6 +415,9 @@ func (p *producing) request(ctx context.Context, batch []line) (results []api.Re
 	q := url.Values{}
 	if p.partition >= 0 {
 		q.Set("partition", api.Itoa(p.partition))
+	}
+	if p.input == api.InputJSON {
+		q.Set("input", string(p.input))
 	}
 	if p.separator != "" {
 		q.Set("key-separator", p.separator)

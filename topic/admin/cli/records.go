@@ -1,10 +1,12 @@
 package cli
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"sync"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/topic/admin/internal/api"
@@ -83,10 +85,29 @@ type lineBuffer interface {
 	io.ByteWriter
 }
 
-// showRecord prints a line with a record's value, or with the record as JSON.
-func showRecord(w lineBuffer, r *api.RawRecord, asJSON bool) error {
-	if asJSON {
+// A recordPrinter prints the records of one command.
+type recordPrinter struct {
+	json        bool
+	onLineBreak func() // is called for a value that would not be read back as one line
+}
+
+// printer returns a printer that warns of the first line break, on standard error.
+func (c console) printer(asJSON bool) recordPrinter {
+	return recordPrinter{json: asJSON, onLineBreak: sync.OnceFunc(func() {
+		fmt.Fprintf(c.err, "note: a value has a line break, so these lines are not one record each; "+
+			"to copy records, print them with -json for `%s produce -input json`\n", c.name)
+	})}
+}
+
+// show prints a line with a record's value, or with the record as JSON.
+func (p recordPrinter) show(w lineBuffer, r *api.RawRecord) error {
+	if p.json {
 		return writeLine(w, r.Line())
+	}
+
+	// produce takes a last carriage return for part of the line's end.
+	if bytes.IndexByte(r.Value, '\n') >= 0 || bytes.HasSuffix(r.Value, []byte("\r")) {
+		p.onLineBreak()
 	}
 
 	if _, err := w.Write(r.Value); err != nil {
