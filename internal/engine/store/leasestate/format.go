@@ -18,11 +18,12 @@ import (
 //	response  status(1) | token | value
 //	snapshot  version(1) | epoch bias | count | { name | lease }...
 //	          after the first OpTick, or if the next line applies: | tick | { age }..., one for each lease
-//	          while a lease is broken or has waiters: | count | { name }... | count | { name | queue }...
+//	          while a lease is broken or has waiters, or if the next line applies: | count | { name }... | count | { name | queue }...
+//	          after the first OpRestored: | base
 //	queue     call | count | { owner(16) | ticket | called(1) }...
 //	lease     owner(16) | token | renewal | TTL | value
 //
-// A command's result is a response. The optional parts of a snapshot need cluster version 6.
+// A command's result is a response. The optional parts of a snapshot need cluster version 6, and base needs 12.
 const version = 1
 
 // These limits are part of the format.
@@ -95,6 +96,9 @@ const (
 	OpSkip   Op = 9  // drops the waiters that have not responded to the call with the revision Renewal
 	OpBreak  Op = 10 // ends the renewals of the lease if it has Token, or if that is 0
 	OpRevoke Op = 11 // like OpBreak, but frees the name
+
+	// OpRestored makes later tokens count from Token, the time of a restore; see tokens.go. It needs cluster version 12.
+	OpRestored Op = 12
 )
 
 func (o Op) acquires() bool { return o == OpAcquire || o == OpTry || o == OpQueue }
@@ -114,7 +118,9 @@ func decodeCommand(b []byte) (c Command, _ error) {
 	d.Version(version)
 	c.Op = Op(d.Byte())
 	c.Name, c.Lease = readLease(&d)
-	if c.Op < OpAcquire || c.Op > OpRevoke || (c.Op.acquires() && c.TTL < MinTTL) || (c.Op == OpAdvance && c.Token > MaxToken) {
+
+	tooHigh := (c.Op == OpAdvance && c.Token > MaxToken) || (c.Op == OpRestored && c.Token > maxBase)
+	if c.Op < OpAcquire || c.Op > OpRestored || (c.Op.acquires() && c.TTL < MinTTL) || tooHigh {
 		d.Failf("operation %d", c.Op)
 	}
 	return c, d.End()
@@ -185,7 +191,7 @@ func (t *table) encode() []byte {
 	}
 
 	// Trailing sections are omitted if they are empty.
-	more := len(broken) > 0 || len(t.queues) > 0
+	more := len(broken) > 0 || len(t.queues) > 0 || t.base != 0
 	if t.tick != 0 || more {
 		b = binary.AppendUvarint(b, t.tick)
 		for _, name := range names {
@@ -204,6 +210,10 @@ func (t *table) encode() []byte {
 	b = binary.AppendUvarint(b, uint64(len(t.queues)))
 	for _, name := range slices.Sorted(maps.Keys(t.queues)) {
 		b = appendQueue(codec.AppendBytes(b, name), t.queues[name])
+	}
+
+	if t.base != 0 {
+		b = binary.AppendUvarint(b, t.base)
 	}
 	return b
 }
@@ -246,6 +256,10 @@ func decodeTable(b []byte) (table, error) {
 		q := readQueue(&d)
 		t.queues[name] = q
 		t.waiters += len(q.waiters)
+	}
+
+	if d.Len() > 0 {
+		t.base = d.Uvarint()
 	}
 	return t, d.End()
 }

@@ -83,6 +83,9 @@ func FuzzFormats(f *testing.F) {
 	}
 	apply(f, s, 5, Command{Op: OpTick})
 	f.Add(s.table.encode())
+	command, snapshot := restoredSamples(f)
+	f.Add(command)
+	f.Add(snapshot)
 	f.Fuzz(func(t *testing.T, data []byte) {
 		s := newStore(t)
 		_ = s.Restore(bytes.NewReader(data))

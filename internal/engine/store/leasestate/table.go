@@ -26,6 +26,7 @@ type table struct {
 	// bias is added to the recovery epoch that forms the high bits of fencing tokens. Unlike a
 	// lower bound for tokens, it lets a later forced recovery raise them too.
 	bias   uint32
+	base   uint64 // of the tokens since the last restore; 0 before the first OpRestored
 	leases map[string]Lease
 	tick   uint64 // revision of the last OpTick, or 0
 
@@ -60,9 +61,10 @@ func (t *table) apply(c Command, epoch uint32, offset storage.Offset) Response {
 	l, held := t.leases[c.Name]
 	switch {
 	case c.Op == OpAdvance:
-		if above := stores.EpochOf(c.Token) + 1; above > epoch+t.bias {
-			t.bias = above - epoch
-		}
+		t.advance(c.Token, epoch, offset)
+
+	case c.Op == OpRestored:
+		t.rebase(c.Token, epoch)
 
 	case c.Op == OpTick:
 		if c.Renewal == t.tick {
@@ -77,7 +79,7 @@ func (t *table) apply(c Command, epoch uint32, offset storage.Offset) Response {
 			return Response{Status: StatusFull}
 		}
 		l = c.Lease
-		l.Token = stores.Revision(epoch+t.bias, offset)
+		l.Token = t.token(epoch, offset)
 		fallthrough
 
 	case held && ((c.Op.acquires() && c.Owner == l.Owner) || (c.Op == OpRenew && c.Token == l.Token)): // a renewal
