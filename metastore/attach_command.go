@@ -22,9 +22,11 @@ func (c attach) appendBody(b []byte) []byte {
 	return appendUint(appendUint(b, uint64(c.Delay.Milliseconds())), c.Seen)
 }
 
-func (c attach) check() error {
-	if c.Delay < 0 || c.Delay > maxDelay {
-		return invalid("AttachConfig.Delay", c.Delay, "0 to %v (365 days)", maxDelay)
+func (c attach) check() error { return checkDelay("AttachConfig.Delay", c.Delay) }
+
+func checkDelay(field string, delay time.Duration) error {
+	if delay < 0 || delay > maxDelay {
+		return invalid(field, delay, "0 to %v (365 days)", maxDelay)
 	}
 	return nil
 }
@@ -130,6 +132,44 @@ func checkChildConfig(parent, child TopicConfig) error {
 }
 
 func (t *tx) revisionAfter(last uint64) uint64 { return max(last, makeID(t.cluster().Epoch, 0)) + 1 }
+
+// setDelay changes the delay of the attachment in which a topic is the child. The attachment keeps its
+// epoch, and therefore its position in the parent.
+type setDelay struct {
+	Child raftlog.Incarnation
+	Delay time.Duration
+	Seen  uint64 // the child's revision, so that a late duplicate cannot undo a newer change
+}
+
+func (setDelay) kind() CommandType { return typeSetDelay }
+func (c setDelay) check() error    { return checkDelay("delay", c.Delay) }
+
+func (c setDelay) appendBody(b []byte) []byte {
+	b = append(b, c.Child[:]...)
+	return appendUint(appendUint(b, uint64(c.Delay.Milliseconds())), c.Seen)
+}
+
+func (c setDelay) apply(t *tx) (any, error) {
+	child, err := t.changeable(c.Child)
+	if err != nil {
+		return nil, err
+	}
+
+	a, attached := child.links.inbound(c.Child)
+	if !attached || child.links.revision > c.Seen {
+		return nil, ErrStale
+	}
+
+	parent, err := t.changeable(a.Parent)
+	if err != nil {
+		return nil, err
+	}
+
+	a.Delay = c.Delay
+	a.restored = false
+	t.link(parent, child, a)
+	return nil, nil
+}
 
 type detach struct {
 	Child raftlog.Incarnation

@@ -63,6 +63,24 @@ func TestLateAttachmentCommands(t *testing.T) {
 	require.Equal(t, links{3, []Attachment{{inc(1), inc(2), 3, 0, 1, false}}}, v.wholeTopic(inc(1)).links)
 }
 
+func TestSetDelay(t *testing.T) {
+	v := stateV4(t, 1)
+	v.mustApply(t, createTopic{inc(1), "a", TopicConfig{}}, createTopic{inc(2), "b", TopicConfig{}}, attach{inc(1), inc(2), time.Hour, 0})
+	shorten := setDelay{inc(2), time.Second, 1}
+	v.mustApply(t, setVersion{11})
+	require.ErrorAs(t, v.mustReject(t, shorten), new(*ClusterVersionError))
+
+	v.mustApply(t, setVersion{12}, shorten, setDelay{inc(2), time.Minute, 2})
+	require.ErrorIs(t, v.mustReject(t, shorten), ErrStale, "a late duplicate")
+	require.ErrorIs(t, v.mustReject(t, setDelay{inc(1), 0, 3}), ErrStale, "a parent")
+	require.Equal(t, links{3, []Attachment{{inc(1), inc(2), 1, time.Minute, 1, false}}}, v.wholeTopic(inc(1)).links)
+	require.NoError(t, checkInvariants(v))
+
+	v.mustApply(t, detach{inc(2), 1})
+	require.ErrorIs(t, v.mustReject(t, setDelay{inc(2), 0, 4}), ErrStale)
+	require.Empty(t, v.wholeTopic(inc(1)).links.all)
+}
+
 func TestRestoredAttachment(t *testing.T) {
 	v := stateV4(t, 1)
 	restore := restoreAttachment{attach{inc(1), inc(2), time.Hour, 0}}

@@ -92,6 +92,7 @@ import (
 //	77 place avoiding  n {node} n {node} command        version 9; stopping and recent members, and a whole
 //	                   command that creates, stages, seeds or grows topics
 //	78 identified      ticket command                   version 9; see package once; a whole command 6, 14, 34, 46 or 73
+//	82 set delay       child:id delay seen              version 12; of the child's attachment; fields as in 37
 //
 //	stamp  = Unix milliseconds by the proposing leader's clock
 //	member = node replica nonce:id name:str addr:str
@@ -332,11 +333,12 @@ const (
 	typeVersion11 CommandType = 80
 	// typeVersion12 announces support for version 12 in the same way.
 	typeVersion12 CommandType = 81
+	typeSetDelay  CommandType = 82
 )
 
 // NewestCommand is the newest command type that this build supports. A node announces it when
 // joining and in heartbeats.
-const NewestCommand = typeVersion12
+const NewestCommand = typeSetDelay
 
 // errMalformed is wrapped by every decoding error.
 var errMalformed = errors.New("metastore: malformed")

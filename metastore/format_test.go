@@ -96,6 +96,7 @@ func goldenCommands() []command {
 		preferLeader{inc(7), 3, 300, 16},
 		placeAvoiding{avoidance{[]raftlog.NodeID{1}, []raftlog.NodeID{4, 300}}, addPartitions{inc(7), 300}},
 		identified{once.NewTicket(7, 300), setReplicas{inc(7), 5}},
+		setDelay{inc(8), time.Hour, 300},
 	}
 }
 

@@ -49,12 +49,13 @@ func TestAttachAndDetach(t *testing.T) {
 
 func TestRefusals(t *testing.T) {
 	withCluster(t, 1, stele.TopicConfig{}, func(f *fixture, _ *topictest.Cluster) {
+		f.Create("other", stele.TopicConfig{})
 		f.attach("child", time.Hour)
 		before := f.list("parent")
 		for pair, want := range map[[2]string]error{
 			{"parent", "parent"}: stele.ErrAttachCycle, {"child", "parent"}: stele.ErrAttachCycle,
 			{"parent", "absent"}: stele.ErrTopicNotFound, {"absent", "child"}: stele.ErrTopicNotFound,
-			{"parent", "child"}: stele.ErrAttachConflict,
+			{"other", "child"}: stele.ErrAttachConflict,
 		} {
 			err := f.node.Attach(f.ctx, pair[0], pair[1], stele.AttachConfig{})
 			require.ErrorIs(f, err, want)

@@ -2,6 +2,7 @@ package fanout
 
 import (
 	"context"
+	"slices"
 
 	"go.uber.org/zap"
 
@@ -85,12 +86,35 @@ func (s *sender) Next(maxBytes int) (send.Request, error) {
 		return until(changed), nil
 	}
 
+	// This follows the reading of end, so it sees a delay that was lengthened before those records were appended.
+	if s.outdated() {
+		return send.Request{Wait: s.awaitMetadata}, nil
+	}
+
 	b, err := s.read(at.Offset, end, maxBytes)
 	if wait := b.wait; err != nil || wait > 0 {
 		return send.Request{Wait: func(ctx context.Context) { _ = clock.Sleep(ctx, wait, nil) }}, err
 	}
 	at.Offset = b.next
 	return s.delivery(at, b), nil
+}
+
+// outdated reports whether the sender's delay may no longer be the attachment's. The local metadata of a
+// new leader can lack a change that the partition has already seen.
+func (s *sender) outdated() bool {
+	var stored uint64
+	s.view(func(st *fanstate.State) { stored = st.Revision })
+
+	revision, all := s.env.Meta.Attachments(s.link.Parent)
+	return revision < stored || !slices.Contains(all, s.link)
+}
+
+// awaitMetadata waits for a change of the parent's metadata, unless the sender is up to date by now.
+func (s *sender) awaitMetadata(ctx context.Context) {
+	changed := s.env.Meta.WatchTopic(s.link.Parent)
+	if s.outdated() {
+		until(changed).Wait(ctx)
+	}
 }
 
 func until(changed <-chan struct{}) send.Request {

@@ -41,7 +41,7 @@ func (s *server) Run(ctx context.Context) {
 }
 
 // updateSenders runs a sender for each cursor that the local metadata describes. It
-// replaces the sender of a restored attachment whose delay has changed.
+// replaces the sender of an attachment whose delay has changed.
 func (s *server) updateSenders(ctx context.Context, senders map[metastore.Attachment]context.CancelFunc, workers *sync.WaitGroup) {
 	cursors, _ := s.cursors()
 	find := func(epoch uint64) int {

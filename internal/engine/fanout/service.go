@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"go.uber.org/zap"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/stelelog/stele/internal/engine/admit"
@@ -23,10 +24,6 @@ import (
 
 // maxCalls bounds the concurrent requests of an operation on all partitions.
 const maxCalls = 32
-
-// ErrNotAttached means that the child is not attached to the parent. The outcome is
-// Refused.
-var ErrNotAttached = raftlog.Refused(errors.New("the topics are not attached"))
 
 // Config mirrors stele.AttachConfig, which documents it.
 type Config struct {
@@ -72,6 +69,27 @@ func (s *Service) Attach(ctx context.Context, parent, child string, cfg Config) 
 	if err := s.env.Meta.Attach(ctx, ids[0], ids[1], cfg.Delay); err != nil {
 		return err
 	}
+	if err := s.awaitChange(ctx, ids[0]); err != nil {
+		return err
+	}
+
+	if _, all := s.env.Meta.Attachments(ids[1]); len(all) == 1 && all[0].Delay-cfg.Delay >= time.Millisecond {
+		s.env.Logger.Warn("a child topic keeps a longer delay than the program asks for; to shorten it, call SetDelay or run `stele delay`",
+			zap.String("topic", parent), zap.String("child", child), zap.Duration("delay", all[0].Delay), zap.Duration("asked", cfg.Delay))
+	}
+	return nil
+}
+
+// SetDelay changes the delay of an attachment in place. It may be repeated. See [metastore.Store.SetDelay] for errors.
+func (s *Service) SetDelay(ctx context.Context, parent, child string, delay time.Duration) (err error) {
+	defer annotate(&err, "set the delay from %.80q to %.80q", parent, child)
+	ids, err := s.resolve(ctx, parent, child)
+	if err != nil {
+		return err
+	}
+	if err := s.env.Meta.SetDelay(ctx, ids[0], ids[1], delay); err != nil {
+		return err
+	}
 	return s.awaitChange(ctx, ids[0])
 }
 
@@ -86,7 +104,7 @@ func (s *Service) Detach(ctx context.Context, parent, child string) (err error) 
 
 	revision, all := s.env.Meta.Attachments(ids[1])
 	if revision == 0 {
-		return ErrNotAttached
+		return metastore.ErrNotAttached
 	}
 	i := slices.IndexFunc(all, func(a metastore.Attachment) bool { return a.Parent == ids[0] && a.Child == ids[1] })
 	if i >= 0 {
@@ -99,7 +117,7 @@ func (s *Service) Detach(ctx context.Context, parent, child string) (err error) 
 	if err := s.awaitChange(ctx, ids[1], ids[0]); err != nil || i >= 0 {
 		return err
 	}
-	return ErrNotAttached
+	return metastore.ErrNotAttached
 }
 
 // resolve returns the incarnations of the named topics after a linearizable read.

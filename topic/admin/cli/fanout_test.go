@@ -35,3 +35,29 @@ func TestAttachAndDetach(t *testing.T) {
 	run("detach -topic now -child later -dry-run", 1, "not attached")
 	run("detach -topic now -child later", 1, "not attached")
 }
+
+func TestOnlyTheCommandDelayShortensADelay(t *testing.T) {
+	t.Parallel()
+	o := newOperator(t)
+	o.out("create -topic now")
+	o.out("create -topic later")
+	const pair = " -topic now -child later"
+	o.fails("delay -delay 1h"+pair, "not attached")
+	o.out("attach -delay 1h" + pair)
+	o.out("put -topic now -key a -value 1")
+
+	o.out("attach -delay 2h" + pair)
+	o.fails("attach"+pair, "to shorten it, use the command delay")
+	code, _, errs := o.run(nil, "delay"+pair)
+	require.Equal(t, 2, code, errs)
+	require.Regexp(t, `2h0m0s +1 +0\n`, o.out("attachments -topic now"))
+
+	shortened := o.effect("delay -delay 1h" + pair)
+	require.False(t, shortened.Harmless)
+	require.Regexp(t, `1h0m0s +1 +0\n`, o.out("attachments -topic now"))
+	o.undo(shortened)
+	require.Regexp(t, `2h0m0s +1 +0\n`, o.out("attachments -topic now"))
+
+	o.out("delay -delay 0" + pair)
+	require.Equal(t, "1\n", o.out("consume -topic later -follow -n 1"))
+}

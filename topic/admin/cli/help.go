@@ -21,7 +21,7 @@ var commandGroups = []commandGroup{
 	{"Manage topics", []string{"topics", "create", "settings", "configure", "retain", "resize", "offsets", "trim", "compact", "delete", "undelete"}},
 	{"Write and read records", []string{"produce", "consume", "records", "scan", "put", "transact", "accept", "flush"}},
 	{"Manage consumers, jobs and stores", []string{"group", "queue", "recurring", "schedule", "stores", "kv", "lease"}},
-	{"Copy records between topics", []string{"attach", "attachments", "detach", "mirror"}},
+	{"Copy records between topics", []string{"attach", "attachments", "delay", "detach", "mirror"}},
 	{"Run, add and remove nodes", []string{"node", "join", "init", "can-stop", "decommission", "move", "transfer", "promote"}},
 	{"Back up and restore", []string{"backup", "restore", "archive"}},
 	{"Secure a cluster", []string{"cert", "rules"}},
