@@ -167,6 +167,7 @@ func topicCalls(ctx context.Context, n *stele.Node) []call {
 		{"CompactTopic", "alter topic:table", func() error { return n.CompactTopic(ctx, "table") }},
 		{"Attach", "read topic:dead, write topic:child, alter topic:child", func() error { return n.Attach(ctx, "dead", "child", stele.AttachConfig{}) }},
 		{"ListAttachments", "describe topic:dead", func() error { return errOf(n.ListAttachments(ctx, "child")) }},
+		{"SetDelay", "alter topic:child", func() error { return n.SetDelay(ctx, "dead", "child", time.Hour) }},
 		{"Detach", "alter topic:child", func() error { return n.Detach(ctx, "dead", "child") }},
 	}
 }

@@ -158,6 +158,19 @@ func topicChanges() []change {
 			traits: revised | unprovable,
 		},
 		{
+			name: "Node.SetDelay",
+			setup: func(w *trial) {
+				w.Create(w.key, w.topic)
+				w.attach()
+			},
+			do: func(w *trial, ctx context.Context, n *stele.Node) error {
+				return n.SetDelay(ctx, w.name, w.key, time.Hour)
+			},
+			done:   func(w *trial) bool { return must(w.Current().ListAttachments(w.Ctx, w.name))[0].Delay == time.Hour },
+			undo:   func(w *trial) { w.NoError(w.Current().SetDelay(w.Ctx, w.name, w.key, 0)) },
+			traits: revised | unprovable,
+		},
+		{
 			name: "Node.Detach",
 			setup: func(w *trial) {
 				w.Create(w.key, w.topic)

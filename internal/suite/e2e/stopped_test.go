@@ -216,6 +216,7 @@ func blockingCallsOf(t *testing.T, n *stele.Node) (idle, others blockingCalls) {
 		"Node.ListQueues":      func(ctx context.Context) error { return errOf(n.ListQueues(ctx, "orders")) },
 		"Node.DeleteQueue":     func(ctx context.Context) error { return n.DeleteQueue(ctx, "orders", "new") },
 		"Node.Attach":          func(ctx context.Context) error { return n.Attach(ctx, "orders", "idle", stele.AttachConfig{}) },
+		"Node.SetDelay":        func(ctx context.Context) error { return n.SetDelay(ctx, "orders", "idle", time.Hour) },
 		"Node.Detach":          func(ctx context.Context) error { return n.Detach(ctx, "orders", "idle") },
 		"Node.ListAttachments": func(ctx context.Context) error { return errOf(n.ListAttachments(ctx, "orders")) },
 		"Node.DescribeCluster": func(ctx context.Context) error { return errOf(n.DescribeCluster(ctx)) },
