@@ -82,6 +82,26 @@ func TestACopyAsJSONKeepsEachKeyInItsPartitionAndOrder(t *testing.T) {
 }
 
 // Other JSON must not pass for a record without a value, which would delete its key.
+func TestProduceReadsJSONAsEditorsSaveIt(t *testing.T) {
+	t.Parallel()
+	o := newOperator(t)
+	o.out("create -topic t")
+
+	const file = "\ufeff" + `{"value":"v"}` + "\r\n\r\n"
+	code, _, errs := o.run(strings.NewReader(file+file+"\n"), "produce -topic t -input json")
+	require.Zero(t, code, errs)
+
+	status, text := o.do(t, "POST", "/topics/t/records?input=json", file+file+"\n")
+	require.Equal(t, 200, status, text)
+	require.Len(t, o.stored("t")[0], 4)
+
+	// The lines in an error are still those of the file.
+	_, _, errs = o.run(strings.NewReader(file+"text\n"), "produce -topic t -input json")
+	require.Contains(t, errs, "line 3 is no record")
+	_, text = o.do(t, "POST", "/topics/t/records?input=json", file+"text\n")
+	require.Contains(t, text, "line 3 is no record")
+}
+
 func TestProduceRefusesJSONThatIsNoRecord(t *testing.T) {
 	t.Parallel()
 	o := newOperator(t)
@@ -89,7 +109,7 @@ func TestProduceRefusesJSONThatIsNoRecord(t *testing.T) {
 
 	const good = `{"value":"v"}` + "\n"
 	bad := []string{
-		``, `text`, `null`, `{}`, `{"key":"k","name":"n"}`, `{"key":"k","value":{"a":1}}`, `{"value":"a"} {"value":"b"}`,
+		`text`, `null`, `{}`, `{"key":"k","name":"n"}`, `{"key":"k","value":{"a":1}}`, `{"value":"a"} {"value":"b"}`,
 		`{"value":"a","value64":"YQ=="}`, `{"value64":"?"}`, "{\"value\":\"\xff\"}", `{"headers":[{"key":"a","key64":"YQ=="}]}`,
 	}
 	for _, line := range bad {

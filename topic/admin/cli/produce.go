@@ -215,8 +215,13 @@ func (p *producing) readBatch(r *bufio.Reader) (batch []line, err error) {
 			return batch, fmt.Errorf("%w; it and what follows was not sent", err)
 		}
 
-		batch = append(batch, line{p.lines, text})
-		size += len(text) + 1
+		if p.input == api.InputJSON && api.IsBlank(text) {
+			p.done.add(p.lines)
+		} else {
+			batch = append(batch, line{p.lines, text})
+			size += len(text) + 1
+		}
+
 		if ready, _ := r.Peek(r.Buffered()); bytes.IndexByte(ready, '\n') < 0 {
 			break
 		}
@@ -251,7 +256,7 @@ func (p *producing) checkJSON(text []byte, err error) error {
 		return fmt.Errorf("line %d: %w: a line of JSON must have less than %d bytes", p.lines, err, api.MaxBody)
 	}
 
-	if _, err := api.ParseRecord(text); err != nil {
+	if _, err := api.ParseRecord(text); err != nil && !api.IsBlank(text) {
 		return fmt.Errorf("line %d is no record: %w", p.lines, err)
 	}
 	return nil

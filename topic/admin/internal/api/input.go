@@ -33,6 +33,12 @@ func (in Input) Check(separator string) error {
 	return nil
 }
 
+// byteOrderMark begins a file that Windows has saved, and so any line of files that were concatenated.
+const byteOrderMark = "\ufeff"
+
+// IsBlank reports whether a line of JSON input holds nothing, and is ignored.
+func IsBlank(text []byte) bool { return len(bytes.Trim(text, byteOrderMark+" \t\r\n")) == 0 }
+
 // ParseRecord returns the record of a RecordLine, and ignores its partition and offset. Without a timestamp,
 // the record's is zero.
 //
@@ -47,7 +53,7 @@ func ParseRecord(text []byte) (stele.Record, error) {
 		RecordLine
 		Timestamp *int64 `json:"timestamp"`
 	}
-	d := json.NewDecoder(bytes.NewReader(text))
+	d := json.NewDecoder(bytes.NewReader(bytes.TrimPrefix(text, []byte(byteOrderMark))))
 	d.DisallowUnknownFields()
 	if err := d.Decode(&line); err != nil {
 		return stele.Record{}, fmt.Errorf("want a JSON object with key, value, headers or timestamp: %v", err)

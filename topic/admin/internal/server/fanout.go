@@ -88,6 +88,11 @@ func (s *Server) setDelayEffect(ctx context.Context, in setDelayIn) (e api.Effec
 		e.Count("waiting records copied earlier", int64(a.Lag))
 		e.Note("the undo does not take copies back; a program that attaches with the old delay lengthens it again at its next start")
 	}
+
+	if a.Delay == 0 && in.Delay > 0 {
+		e.Harmless = false
+		e.Note("a child with a delay refuses the records that programs write to it directly")
+	}
 	return e, nil
 }
 

@@ -16,10 +16,16 @@ func (in produceIn) recordsOf(body []byte) (records []stele.Record, keyed bool, 
 		return linesOf(body, in.Separator), in.Separator != "", nil
 	}
 
+	number := 0
 	for line := range bytes.Lines(body) {
+		number++
+		if api.IsBlank(line) {
+			continue
+		}
+
 		record, err := api.ParseRecord(line)
 		if err != nil {
-			return nil, false, badRequest("line %d is no record: %v; no line was appended", len(records)+1, err)
+			return nil, false, badRequest("line %d is no record: %v; no line was appended", number, err)
 		}
 		records = append(records, record)
 		keyed = keyed || record.Key != nil
