@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -59,6 +60,28 @@ func TestRepeatCatchesUpUnlessLatestOnly(t *testing.T) {
 			require.Equal(f, nights(days...), runJob(f, "@daily", cfg))
 		})
 	}
+}
+
+func TestRepeatDoesNotCatchUpWithAClockThatIsSetForward(t *testing.T) {
+	feature.Run(t, 1, func(f *feature.Fixture) {
+		var runs atomic.Int64
+		s := mustStart(f, Config{}, func(s *Service) {
+			s.Repeat("report", "@every 1m", func(context.Context, time.Time) error {
+				runs.Add(1)
+				return nil
+			})
+		})
+
+		time.Sleep(5 * time.Second)
+		f.SetClock(0, time.Hour)
+		time.Sleep(30 * time.Second)
+		require.LessOrEqual(f, runs.Swap(0), int64(2), "the latest occurrence, and perhaps the next")
+
+		f.SetClock(0, 0)
+		time.Sleep(3 * time.Minute)
+		require.InDelta(f, 3, runs.Load(), 1, "the others still run at their times")
+		require.NoError(f, s.Stop(f.Ctx))
+	})
 }
 
 func TestRepeatCatchesUpOnAHundredOccurrences(t *testing.T) {

@@ -129,7 +129,8 @@ func TestDeclarationsNeitherRepeatNorDropAnOccurrence(t *testing.T) {
 	do := func(command []byte) { offset++; apply(t, s, offset, command) }
 	plan := func(now int64) (p recurPlan) {
 		p, err := view(s.(*store).DB, func(t *tables) recurPlan {
-			return t.planRecur(storage.Incarnation{}, t.header().repeatFloor, time.UnixMilli(now))
+			cutoff := func(age time.Duration) int64 { return now - age.Milliseconds() }
+			return t.planRecur(storage.Incarnation{}, t.header().repeatFloor, time.UnixMilli(now), cutoff)
 		})
 		require.NoError(t, err)
 		return p
