@@ -324,12 +324,13 @@ func (n *Node) warnOfSkippedHandOver() {
 //
 // Close takes these steps. Each but the last gets at most half of the time that ctx has left.
 //
-//  1. Producers refuse new records, and get up to five seconds to deliver those that they hold. Their
-//     callbacks do not delay that. To allow more time, close the producers first. From now on, the
-//     workers of queues take no jobs, and no failure of a handler counts as an attempt.
-//  2. The handlers of queues are interrupted, and their jobs are returned, in at most two seconds.
+//  1. The handlers of queues are interrupted, and their jobs are returned, in at most two seconds. From now on,
+//     the workers take no jobs, and no failure of a handler counts as an attempt.
+//  2. Producers refuse new records, and get up to five seconds to deliver those that they hold. Their
+//     callbacks do not delay that. To allow more time, close the producers first.
 //  3. If the stop would cost a majority while another member has jobs, pending records or open consumers,
-//     Close waits up to three seconds for that member. Members that close together thus finish their work.
+//     Close waits up to three seconds for that member. Members that close together thus finish short jobs.
+//     For longer ones, use Shutdown.
 //  4. It tries once to transfer each leadership. Calls in progress then fail with ErrClosed.
 //
 // If ctx is already canceled, as that of signal.NotifyContext is after a signal, Close instead takes up to
@@ -376,13 +377,20 @@ func (n *Node) Close(ctx context.Context) error {
 	return n.deliverAndClose(ctx)
 }
 
-// deliverAndClose lets the host's producers deliver their records, and then closes the node.
+// deliverAndClose lets the workers return their jobs and the host's producers deliver their records, and then closes the node.
 func (n *Node) deliverAndClose(ctx context.Context) error {
 	p := n.parts.Load()
 	if p == nil || n.lossReported.Load() { // it has had no producer, or is closed
 		return n.closeNow(ctx)
 	}
 	topics := p.topics.Internals()
+
+	ctx, release := n.withoutRecall(ctx)
+	defer release()
+
+	// A job often ends with a write, and would be repeated if the producers refused that.
+	topics.Stop().Begin()
+	n.recallJobs(ctx, p)
 
 	delivering, cancel := n.stepOfClose(ctx)
 	defer cancel()
@@ -419,15 +427,12 @@ func (n *Node) stepOfClose(ctx context.Context) (context.Context, context.Cancel
 
 // closeNow is Close after the delivery.
 func (n *Node) closeNow(ctx context.Context) error {
-	closing, cancel := n.withoutRecall(ctx)
-	defer cancel()
-
-	n.writeLastPoint(closing)
+	n.writeLastPoint(ctx)
 	n.orderly.Store(true)
-	n.beginShutdown(closing, func(p *parts) error {
-		p.topics.Internals().Env().Time.EndRest(closing) // or the idle time would count as an outage
+	n.beginShutdown(ctx, func(p *parts) error {
+		p.topics.Internals().Env().Time.EndRest(ctx) // or the idle time would count as an outage
 		defer n.checkArchived(p)
-		return p.host.Close(closing)
+		return p.host.Close(ctx)
 	})
 	if err := n.guard.Wait(ctx, n.closed); err != nil {
 		return raftlog.Retry(fmt.Errorf("stele: the node is still closing: %w", err))

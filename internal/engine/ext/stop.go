@@ -22,7 +22,7 @@ const recallTimeout = 2 * time.Second
 
 // A Stop is the time before Env.Life ends in which a node already refuses the host's calls, because it shuts
 // down or leaves its cluster. Handlers then fail for no fault of their records. So no failure counts as an
-// attempt, and queues lease nothing. Last, the node recalls the leases that it holds, which would otherwise
+// attempt, and queues lease nothing. The node also recalls the leases that it holds, which would otherwise
 // expire like those of a crash.
 //
 // A Stop is safe for concurrent use.
@@ -39,6 +39,7 @@ type Stop struct {
 	recalled context.Context // replaced by Stay
 	recall   context.CancelFunc
 	leaveAt  time.Time // when Leave stops waiting for holders
+	closeAt  time.Time // when Recall does
 }
 
 // NewStop returns the Stop of a node whose Env.Life is life.
@@ -73,12 +74,15 @@ func (s *Stop) Recalled() context.Context {
 func (s *Stop) Begin() { s.closing.Store(true) }
 
 // Recall follows Begin. It recalls the leases, and waits until they are returned or ctx ends, for at most recallTimeout.
+// Several steps of a shutdown call it, and they share that time.
 func (s *Stop) Recall(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, recallTimeout)
-	defer cancel()
-
 	s.mu.Lock()
 	s.recall()
+	if s.closeAt.IsZero() {
+		s.closeAt = time.Now().Add(recallTimeout)
+	}
+	ctx, cancel := context.WithDeadline(ctx, s.closeAt)
+	defer cancel()
 	s.mu.Unlock()
 
 	for returned := s.returned.Wait(); s.holders.Load() > 0; returned = s.returned.Wait() {

@@ -95,6 +95,35 @@ func TestBusyNodesThatCloseTogetherRepeatNoFinishedJob(t *testing.T) {
 	}
 }
 
+func TestAJobThatIsRunningAtCloseCanStillWriteItsResult(t *testing.T) {
+	feature.Run(t, 3, func(f *feature.Fixture) {
+		f.Create("results", stele.TopicConfig{Partitions: 1})
+		queues := withJobs(f, 1)
+		producer, err := f.Node(0).NewProducer(stele.ProducerConfig{})
+		require.NoError(f, err)
+
+		var worker sync.WaitGroup
+		running := make(chan struct{})
+		worker.Go(func() {
+			_ = queues[0].Run(f.Ctx, func(ctx context.Context, _ stele.QueueMessage) error {
+				close(running)
+				virtual.Sleep(200 * time.Millisecond)
+				return feature.ErrOf(producer.Produce(context.WithoutCancel(ctx), "results", feature.Words("done")...))
+			})
+		})
+
+		<-running
+		require.NoError(f, f.Node(0).Close(f.Ctx))
+		worker.Wait()
+
+		f.Via = 1
+		status, err := queues[1].Status(f.Ctx)
+		require.NoError(f, err)
+		require.Zero(f, status.Depth, "the job will run again")
+		require.Equal(f, "done", f.Text("results"))
+	})
+}
+
 func TestNodesThatCloseTogetherDeliverTheRecordsOfEach(t *testing.T) {
 	feature.Run(t, 3, func(f *feature.Fixture) {
 		f.Create("orders", stele.TopicConfig{Partitions: 1})
