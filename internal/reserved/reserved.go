@@ -31,9 +31,12 @@ func Is(name string) bool { return strings.HasPrefix(name, Prefix) }
 // hostsKind is that of the host's own state machines.
 const hostsKind = Prefix + "state."
 
+// LeaseKind is the Kind of sets of leases.
+const LeaseKind = Prefix + "lease."
+
 // kinds must not grow: users may have topics under any other name, so a new kind of machine needs
 // a mark in the metadata.
-var kinds = [...]string{hostsKind, Prefix + "kv.", Prefix + "lease.", Prefix + "schedule."}
+var kinds = [...]string{hostsKind, Prefix + "kv.", LeaseKind, Prefix + "schedule."}
 
 // Kind returns the start of the name of a machine's topic, such as "_stele.kv.". It returns ""
 // for an ordinary topic.

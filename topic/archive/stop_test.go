@@ -14,6 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/bucket"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/topic/lease"
 )
 
 // rarely leaves all points to the test and to the stops.
@@ -27,6 +28,14 @@ func (s *site) stop(i int) (time.Duration, error) {
 	err := s.Node(i).Close(s.Ctx)
 	s.Kill(i)
 	return time.Since(began), err
+}
+
+// slowly delays each request to the store.
+func slowly(delay time.Duration) bucket.Fault {
+	return func(_ context.Context, _ bucket.Request, effect func() error) error {
+		time.Sleep(delay)
+		return effect()
+	}
 }
 
 func TestACleanStopOfOneNodeWritesALastPoint(t *testing.T) {
@@ -124,6 +133,42 @@ func TestMembersThatStopTogetherOrInTurnWriteALastPoint(t *testing.T) {
 	}
 }
 
+func TestMembersThatStopJustAfterTheWriterStillWriteALastPoint(t *testing.T) {
+	longtest.SkipSlow(t)
+	run(t, 3, rarely, func(s *site) {
+		writer := s.writer()
+		s.Use(s.Node((writer + 1) % 3))
+		_, err := s.stop(writer)
+		require.NoError(s, err)
+		s.put("after the writer")
+
+		var stopping sync.WaitGroup
+		for i := 1; i < 3; i++ {
+			node := s.Node((writer + i) % 3)
+			stopping.Go(func() { assert.NoError(t, node.Close(s.Ctx)) })
+		}
+		stopping.Wait()
+		require.Equal(s, "after the writer", s.scanned(Query{}, "t"))
+	})
+}
+
+func TestTheRenewalsOfALeaseFailNoStop(t *testing.T) {
+	longtest.SkipSlow(t)
+	run(t, 3, rarely, func(s *site) {
+		leases, err := lease.Open(s.Ctx, s.Node(2), "locks", lease.Config{})
+		require.NoError(s, err)
+		s.OK(leases.Acquire(s.Ctx, "leader", lease.Options{TTL: 2 * time.Second}))
+
+		// A point outlasts the interval of the renewals.
+		s.store.SetFault(slowly(300 * time.Millisecond))
+
+		for i := range 3 {
+			assert.NoError(t, s.Node(i).Close(s.Ctx), "node %d", i)
+			time.Sleep(5 * time.Second)
+		}
+	})
+}
+
 // startWriter writes through the current node until the returned function is called, or a write fails. That
 // function returns the acknowledged values, and the time of the slowest write.
 func (s *site) startWriter() (stop func() ([]string, time.Duration)) {
@@ -183,6 +228,7 @@ func TestAStopThatEndsTheMajorityBesideAWriterSaysSo(t *testing.T) {
 		require.NoError(s, err)
 		time.Sleep(5 * time.Second)
 
+		s.store.SetFault(slowly(100 * time.Millisecond)) // so that writes follow the cut of the last point
 		stopWriter := s.startWriter()
 		time.Sleep(100 * time.Millisecond)
 		_, err = s.stop(1)

@@ -37,6 +37,8 @@ type Writer interface {
 	// Await sets t.Round if it is 0, and waits for that round until ctx ends. It returns ErrNotWriter
 	// for another claim.
 	Await(ctx context.Context, t Ticket) (Ticket, error)
+	// Resign stops archiving from this node, and waits until it has released its claim or ctx ends.
+	Resign(ctx context.Context)
 }
 
 // ServeWriter registers the node's Writer until withdraw is called. It returns false if the node

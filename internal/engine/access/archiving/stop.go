@@ -133,6 +133,11 @@ func (m *Member) LastPoint(ctx context.Context, step time.Duration, hasStopped f
 		result = m.stopWithoutPoints(ctx, hasStopped)
 	}
 	m.stopped.Store(&result)
+
+	// The others may stop next, and their last points cannot wait until this node's claim lapses.
+	if w := m.Writer(); w != nil && !result.last {
+		w.Resign(ctx)
+	}
 	return result.err
 }
 
@@ -184,6 +189,10 @@ func (m *Member) stopWithPoints(ctx context.Context, step time.Duration, hasStop
 	hasMajority := all.isMajority(all.count(staying) + all.count(closing) + all.unfinished())
 	switch {
 	case all.count(staying) > 0:
+		// That member is not frozen, but a second point has what was written during the wait.
+		if err == nil && hasMajority {
+			err = within(ctx, step, m.AwaitPoint)
+		}
 		return stopResult{err: errors.Join(err, errMinority), last: true, failed: err != nil && hasMajority}
 	case all.unfinished() > 0: // a freeze would refuse the results of their jobs
 		return stopResult{err: errors.Join(err, errUnfinished), last: true, failed: err != nil && hasMajority}

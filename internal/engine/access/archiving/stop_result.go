@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -56,7 +57,13 @@ func (m *Member) hasUnarchived() bool {
 		}
 
 		t, err := m.Env.Meta.TopicByIncarnation(p.Incarnation)
-		if err != nil || (t.State == metastore.TopicActive && !t.IsSystem() && !m.excludes(t.Name)) {
+		if err != nil {
+			return true
+		}
+
+		// Holders renew their leases up to the last moment, and a restore needs none of those renewals.
+		isData := !t.IsSystem() && reserved.Kind(t.Name, t.Config) != reserved.LeaseKind
+		if t.State == metastore.TopicActive && isData && !m.excludes(t.Name) {
 			return true
 		}
 	}

@@ -30,7 +30,7 @@ const (
 
 // Holds reports whether a topic holds a set of leases.
 func Holds(topic string, c metastore.TopicConfig) bool {
-	return reserved.Kind(topic, c) == reserved.Prefix+KindName+"."
+	return reserved.Kind(topic, c) == reserved.LeaseKind
 }
 
 // Restored returns the command that a restore appends to the log of a set, at the time now.
