@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -14,7 +15,7 @@ import (
 )
 
 // Records produced before the raft loop takes proposals share a batch, which excludes calls
-// canceled by then.
+// whose deadline has passed by then.
 func TestBatchesFormOnTheRaftLoop(t *testing.T) {
 	for _, codec := range []topic.Codec{topic.CodecNone, topic.CodecS2, topic.CodecAuto} {
 		virtual.Test(t, func(t *testing.T) {
@@ -29,7 +30,8 @@ func TestBatchesFormOnTheRaftLoop(t *testing.T) {
 			held, release := make(chan struct{}), make(chan struct{})
 			require.True(t, n.Group(orders.Incarnation, 0).OnTurn(func() { close(held); <-release }))
 			<-held
-			ctx, cancel := context.WithCancel(t.Context())
+			ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
+			defer cancel()
 			gone := make(chan error, 1)
 			var offsets []raftlog.Offset
 			var want []string
@@ -43,9 +45,8 @@ func TestBatchesFormOnTheRaftLoop(t *testing.T) {
 					offsets = append(offsets, at.Offset)
 				})
 			}
-			cancel()
 			err = <-gone
-			require.ErrorIs(t, err, context.Canceled)
+			require.ErrorIs(t, err, context.DeadlineExceeded)
 			require.ErrorIs(t, err, raftlog.ErrRetry, "it was not sent")
 			close(release)
 			require.NoError(t, p.Flush(t.Context()))
