@@ -155,24 +155,23 @@ func (w *batchWriter) append(offset storage.Offset, r *topic.Record, limit int, 
 	return true
 }
 
-// gap adds a batch that has no record from the client's offset on, and tells the client to continue at end. No batch may be open.
+// gap adds a batch that gives the client no record, and tells it to continue at end. No batch may be open.
 //
-// Kafka's own form for that is an empty batch, which compaction leaves. The Reader of kafka-go goes back to offset 1 when
-// a response has nothing else. If padded is set, the batch therefore has a null record before the client's offset.
-// Clients drop such records, because Kafka sends whole batches.
+// That is a commit marker, which clients pass over. An empty batch, as compaction leaves, would not do: kafkajs ignores it,
+// and the Reader of kafka-go goes back to offset 1. If padded is set, the batch instead has a null record before the client's
+// offset, and extends to end. Clients drop such records, because Kafka sends whole batches.
 func (w *batchWriter) gap(from, end storage.Offset, padded bool) {
-	if padded && from > 0 {
-		w.append(from-1, &topic.Record{Timestamp: time.UnixMilli(noTimestamp)}, 0, true)
-	} else {
-		w.start = len(w.out)
-		w.out = append(w.out, make([]byte, batchHeader)...)
-		w.base = from
-		w.first = noTimestamp
-		w.newest = noTimestamp
-		w.count = 0
-	}
+	record := topic.Record{Timestamp: time.UnixMilli(noTimestamp)}
 
-	w.last = min(end-1, w.base+math.MaxInt32)
+	if padded && from > 0 {
+		w.append(from-1, &record, 0, true)
+		w.last = min(end-1, w.base+math.MaxInt32)
+	} else {
+		record.Key = []byte{0, 0, 0, 1} // version 0, commit
+		record.Value = make([]byte, 6)  // version 0, coordinator epoch 0
+		w.append(end-1, &record, 0, true)
+		w.out[w.start+offAttributes+1] |= attrTransactional | attrControl
+	}
 	w.close()
 }
 

@@ -35,7 +35,7 @@ func (c *client) consume(req *kmsg.FetchRequest) (got []string) {
 				var r kmsg.Record
 				require.NoError(c.t, r.ReadFrom(records))
 				records = records[nullableSize(int(r.Length)):]
-				if offset := b.FirstOffset + int64(r.OffsetDelta); offset >= from {
+				if offset := b.FirstOffset + int64(r.OffsetDelta); offset >= from && b.Attributes&attrControl == 0 {
 					got = append(got, fmt.Sprintf("%d:%s", offset, r.Value))
 				}
 			}
@@ -93,10 +93,15 @@ func TestTheFormOfAGapDependsOnTheVersion(t *testing.T) {
 		f.Write("t", 0, feature.Words("a b")...)
 		f.Redrive(q, 2)
 
-		for version, records := range map[int16]int{lastPaddedFetch: 1, lastPaddedFetch + 1: 0} {
+		for version, isMarker := range map[int16]bool{lastPaddedFetch: false, lastPaddedFetch + 1: true} {
 			req := fetchRequest("t", 2)
 			req.Version = version
-			require.Equal(t, records, countOf(fetched(f.dial(0).do(req))[0]), version)
+
+			var b kmsg.RecordBatch
+			require.NoError(t, b.ReadFrom(fetched(f.dial(0).do(req))[0].RecordBatches))
+			require.EqualValues(t, 1, b.NumRecords, "some clients ignore an empty batch")
+			require.Equal(t, isMarker, b.Attributes&attrControl != 0, version)
+			require.EqualValues(t, 3, b.FirstOffset+int64(b.LastOffsetDelta))
 		}
 	})
 }
