@@ -69,5 +69,12 @@ func (b build) run(seed uint64, n int) (r report, _ error) {
 	if err != nil {
 		return r, err
 	}
-	return r, json.Unmarshal(text, &r)
+	if err := json.Unmarshal(text, &r); err != nil {
+		return r, err
+	}
+
+	if names := faults(r.Figures); b.role == "tree" && len(names) > 0 {
+		return r, fmt.Errorf("the tree has %v: %s", names, r.Scenario)
+	}
+	return r, nil
 }

@@ -26,8 +26,6 @@ var tolerances = map[string]tolerance{
 	"p95-ms":        {absolute: 50, relative: 1, isCost: true},
 	"dead-letters":  {absolute: 1, relative: 0.5},
 	"repeats":       {absolute: 5, relative: 0.5, isSafety: true},
-	"missing":       {isSafety: true},
-	"stuck":         {isSafety: true},
 	"errors":        {absolute: 1, relative: 0.5},
 	"lost":          {},
 	"listed":        {},
@@ -63,6 +61,18 @@ func worse(release, tree runs) (names []string) {
 			gap = slices.Min(old) - slices.Max(current)
 		}
 		if gap > allowed.absolute+allowed.relative*slices.Max(old) {
+			names = append(names, name)
+		}
+	}
+
+	slices.Sort(names)
+	return names
+}
+
+// faults returns the figures of a run that no build may have, whatever the release does and however rarely.
+func faults(figures map[string]float64) (names []string) {
+	for name := range figures {
+		if measure := path.Base(name); measure == "missing" || measure == "stuck" {
 			names = append(names, name)
 		}
 	}

@@ -7,7 +7,8 @@
 // still clearly worse than the release's worst, and if new runs of both builds confirm that. Changes that are
 // intended are listed in intended.go.
 //
-// Outside the supported conditions, only records that are missing or repeated and calls that are stuck count.
+// A record that is missing or a call that is stuck fails the seed in any run of the tree. Outside the supported
+// conditions, only those and repeated records count.
 package main
 
 import (

@@ -68,7 +68,7 @@ func TestOnlySafetyIsJudgedOutsideTheSupportedConditions(t *testing.T) {
 	} {
 		for supported, want := range map[bool]verdict{true: seedFailed, false: outside} {
 			c := comparison{
-				release: keptBuild(t, "release", supported, slices.Repeat(each(name, 0), 20)),
+				release: keptBuild(t, "release", supported, make(runs, 20)),
 				tree:    keptBuild(t, "tree", supported, slices.Repeat(each(name, 100), 20)),
 			}
 
@@ -76,4 +76,15 @@ func TestOnlySafetyIsJudgedOutsideTheSupportedConditions(t *testing.T) {
 			assert.Equal(t, want, result, text)
 		}
 	}
+}
+
+func TestOneRunWithAMissingRecordFailsTheSeedEvenIfTheReleaseHasItToo(t *testing.T) {
+	c := comparison{
+		release: keptBuild(t, "release", true, each("reader/end/missing", 1)),
+		tree:    keptBuild(t, "tree", true, each("reader/end/missing", 1)),
+	}
+
+	text, result := c.try(1, false)
+	assert.Equal(t, seedFailed, result)
+	assert.Contains(t, text, "reader/end/missing")
 }

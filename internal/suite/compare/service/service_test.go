@@ -73,10 +73,10 @@ func (c *cluster) settle() map[string]float64 {
 	}
 	deadline := time.Now().Add(settling)
 
-	// Each feature must work again. Its failed calls have ended, so only a new one can show that.
+	// Each feature must work again in each process. Its failed calls have ended, so only a new one can show that.
 	for _, w := range c.workloads {
-		if w.share > 0 {
-			c.running.Go(func() { c.insist(w, deadline) })
+		for machine := 0; w.share > 0 && machine < len(c.machines); machine++ {
+			c.running.Go(func() { c.insist(w, machine, deadline) })
 		}
 	}
 
@@ -92,10 +92,10 @@ func (c *cluster) settle() map[string]float64 {
 }
 
 // insist records one request, which it repeats until it succeeds. It leaves the request unfinished otherwise.
-func (c *cluster) insist(w workload, deadline time.Time) {
+func (c *cluster) insist(w workload, first int, deadline time.Time) {
 	c.ledger.call(w.feature, func(id int) error {
 		for time.Now().Before(deadline) {
-			if c.balance(0, func(p *process) error { return p.handlers[w.feature](c.ctx, id) }) == nil {
+			if c.balance(first, func(p *process) error { return p.handlers[w.feature](c.ctx, id) }) == nil {
 				return nil
 			}
 			time.Sleep(time.Second / 2)
