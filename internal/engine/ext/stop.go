@@ -1,6 +1,7 @@
 package ext
 
 import (
+	"cmp"
 	"context"
 	"sync"
 	"sync/atomic"
@@ -74,15 +75,13 @@ func (s *Stop) Recalled() context.Context {
 func (s *Stop) Begin() { s.closing.Store(true) }
 
 // Recall follows Begin. It recalls the leases, and waits until they are returned or ctx ends, for at most recallTimeout.
-// Several steps of a shutdown call it, and they share that time.
+// Several steps of a shutdown call it, and none waits beyond the limit of the first.
 func (s *Stop) Recall(ctx context.Context) {
 	s.mu.Lock()
 	s.recall()
-	if s.closeAt.IsZero() {
-		s.closeAt = time.Now().Add(recallTimeout)
-	}
-	ctx, cancel := context.WithDeadline(ctx, s.closeAt)
+	ctx, cancel := context.WithDeadline(ctx, cmp.Or(s.closeAt, time.Now().Add(recallTimeout)))
 	defer cancel()
+	s.closeAt, _ = ctx.Deadline() // it has one now
 	s.mu.Unlock()
 
 	for returned := s.returned.Wait(); s.holders.Load() > 0; returned = s.returned.Wait() {
