@@ -35,10 +35,10 @@ var (
 			"with the id in the detail instead. That copies all values again, but leaves the extra keys in place. "+
 			"If several calls of `Pull` feed the topic under one name, give each its own `Name`.")
 	MirrorInDoubt = MirrorRefused.variant("If the destination cannot confirm that it got the records of a restored source",
-		"If the backup is of the disk that the mirror has copied from, the destination has had those records. "+
-			"On the source, `stele trim` the partition to the offset in the detail. That deletes them there, and the mirror continues after them. "+
-			"If the backup is of another disk, or if the source must keep them, run `stele mirror forget -source {worker} -topic TOPIC -id ID` "+
-			"on the destination, with the id in the detail. The mirror then copies them, even if they had arrived before.")
+		"To lose nothing, run `stele mirror forget -source {worker} -topic TOPIC -id ID` on the destination, with the id in the detail. "+
+			"The mirror then copies those records, even if they had arrived before. If the backup is of the disk that the mirror has copied from, "+
+			"they had arrived. To avoid the repeats, you can then `stele trim` the source's partition to the offset in the detail instead. "+
+			"That deletes the records there, so do it only if no other mirror, group or queue still needs them.")
 	MirrorCircle = MirrorRefused.variant("If a pulled record came from the destination",
 		"The mirrors form a circle. Pull into a topic that is not pushed, by setting `Config.To`.")
 	MirrorMissedDelete = MirrorRefused.variant("If the source has removed tombstones that were not copied",
