@@ -124,7 +124,16 @@ func blockingCallsOf(t *testing.T, n *stele.Node) (idle, others blockingCalls) {
 	leased, err := work.Receive(ctx, 1)
 	check(err)
 	committed, open := transactor(nil).Begin(), transactor(nil).Begin()
-	check(errors.Join(committed.Produce(ctx, "orders", record), committed.Commit(ctx), open.Produce(ctx, "orders", record)))
+	check(errors.Join(committed.Produce(ctx, "orders", record), open.Produce(ctx, "orders", record)))
+
+	// Wait blocks only if Commit has had no time to see the delivery.
+	brief, cancel := context.WithTimeout(ctx, time.Microsecond)
+	defer cancel()
+	for err := committed.Commit(brief); err != nil; err = committed.Commit(brief) {
+		require.ErrorIs(t, err, stele.ErrOutcomeUnknown)
+		time.Sleep(10 * time.Millisecond)
+	}
+
 	accepted := sync.OnceValues(func() (stele.Delivery, error) { return n.Accept(ctx, "orders", record) })
 	var archive bytes.Buffer
 	check(errOf(backup.Write(ctx, n, &archive, backup.Config{Topics: []string{"table"}})))
