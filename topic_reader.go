@@ -81,8 +81,8 @@ func (r *TopicReader) AppendTime() time.Time { return r.engine().AppendTime() }
 // was acknowledged, on any node, before the call. Reading the state that the loop builds is then
 // linearizable for each partition. The state may also include later records.
 //
-// It covers partitions that were added later, and the records of a transaction whose Wait has
-// returned. It does not cover records before Start or Cursor, those that
+// It covers partitions that were added later, and the records of a transaction whose commit has returned,
+// with the exception of [Tx.Commit]. It does not cover records before Start or Cursor, those that
 // SkipRemoved skips, or those of AcksLeader, AcksNone and Accept that are not yet committed.
 //
 // Any number of goroutines may call it, and concurrent calls share their requests. Do not call it
