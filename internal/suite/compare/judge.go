@@ -71,8 +71,8 @@ func worse(release, tree runs) (names []string) {
 
 // faults returns the figures of a run that no build may have, whatever the release does and however rarely.
 func faults(figures map[string]float64) (names []string) {
-	for name := range figures {
-		if measure := path.Base(name); measure == "missing" || measure == "stuck" {
+	for name, count := range figures {
+		if measure := path.Base(name); count > 0 && (measure == "missing" || measure == "stuck") {
 			names = append(names, name)
 		}
 	}

@@ -68,7 +68,7 @@ func TestOnlySafetyIsJudgedOutsideTheSupportedConditions(t *testing.T) {
 	} {
 		for supported, want := range map[bool]verdict{true: seedFailed, false: outside} {
 			c := comparison{
-				release: keptBuild(t, "release", supported, make(runs, 20)),
+				release: keptBuild(t, "release", supported, slices.Repeat(each(name, 0), 20)),
 				tree:    keptBuild(t, "tree", supported, slices.Repeat(each(name, 100), 20)),
 			}
 
