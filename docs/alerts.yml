@@ -1,19 +1,21 @@
 # Prometheus alert rules for Stele. The thresholds are starting points.
 # SteleProblem fires for every code in problems.md, with its severity, on members and clients, unless the problem is accepted.
 # The others cover what has none.
+# The labels job and namespace keep apart clusters of one name, such as staging and production. If yours differ in
+# another label, add it to each "by" and "on".
 groups:
   - name: stele
     rules:
       - alert: SteleProblem
-        expr: max by (cluster, code, severity) (stele_problems) > 0
+        expr: max by (job, namespace, cluster, code, severity) (stele_problems) > 0
         for: 5m
         annotations:
           summary: "Cluster {{ $labels.cluster }} has the problem {{ $labels.code }}. `stele health` says what to do."
       # Nodes report their own problems, so this rule covers the case that none is left to do so.
       - alert: SteleClusterDown
         expr: |
-          max by (cluster) (max_over_time(stele_ready[25h])) == 1
-          unless max by (cluster) (max_over_time(stele_ready[2m])) == 1
+          max by (job, namespace, cluster) (max_over_time(stele_ready[25h])) == 1
+          unless max by (job, namespace, cluster) (max_over_time(stele_ready[2m])) == 1
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -21,9 +23,9 @@ groups:
       # The other members stop exporting a link to a node once it has left the cluster.
       - alert: SteleNodeMissing
         expr: |
-          max by (cluster, node) (present_over_time(stele_ready[25h]))
-          and on (cluster, node) label_replace(max by (cluster, peer) (stele_link_up), "node", "$1", "peer", "(.+)")
-          unless on (cluster, node) stele_ready
+          max by (job, namespace, cluster, node) (present_over_time(stele_ready[25h]))
+          and on (job, namespace, cluster, node) label_replace(max by (job, namespace, cluster, peer) (stele_link_up), "node", "$1", "peer", "(.+)")
+          unless on (job, namespace, cluster, node) stele_ready
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -34,7 +36,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.node }} found corrupt metadata on a member. Its log names the member."
       - alert: SteleStrayVoter
-        expr: max by (cluster) (stele_members_stray) > 0
+        expr: max by (job, namespace, cluster) (stele_members_stray) > 0
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -109,12 +111,12 @@ groups:
         annotations:
           summary: "Node {{ $labels.node }} removed records before a queue finished their jobs. Raise Retention.Bytes or add workers."
       - alert: SteleQueueLagging
-        expr: max by (cluster, topic, queue) (stele_queue_oldest_job_age_seconds) > 3600
+        expr: max by (job, namespace, cluster, topic, queue) (stele_queue_oldest_job_age_seconds) > 3600
         labels: {severity: warning}
         annotations:
           summary: "Queue {{ $labels.queue }} of {{ $labels.topic }} has a job that is over an hour old. It may be paused, failing or short of workers."
       - alert: SteleConsumerLagging
-        expr: max by (cluster, consumer_group) (stele_consumer_lag{consumer_group!="+other"}) > 100000
+        expr: max by (job, namespace, cluster, consumer_group) (stele_consumer_lag{consumer_group!="+other"}) > 100000
         for: 15m
         labels: {severity: warning}
         annotations:

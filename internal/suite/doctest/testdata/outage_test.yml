@@ -60,3 +60,19 @@ tests:
         exp_samples:
           - {labels: '{alertname="SteleNodeMissing",cluster="c",node="crashed"}', value: 95}
           - {labels: '{alertname="SteleNodeMissing",cluster="c",node="not-scraped"}', value: 95}
+
+  - name: a healthy cluster of the same name hides no outage
+    interval: 1m
+    input_series:
+      - {series: 'stele_ready{job="shop",namespace="production",cluster="shop",node="a"}', values: 1x10 stale}
+      - {series: 'stele_ready{job="shop",namespace="staging",cluster="shop",node="a"}', values: 1x30}
+      - {series: 'stele_ready{job="production",cluster="mail",node="a"}', values: 1x30}
+      - {series: 'stele_ready{job="production",cluster="mail",node="b"}', values: 1x10 stale}
+      - {series: 'stele_link_up{job="production",cluster="mail",node="a",peer="b"}', values: 0x30}
+      - {series: 'stele_ready{job="staging",cluster="mail",node="b"}', values: 1x30}
+    promql_expr_test:
+      - expr: count by (alertname, job, namespace, node) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="SteleClusterDown",job="shop",namespace="production"}', value: 1}
+          - {labels: '{alertname="SteleNodeMissing",job="production",node="b"}', value: 1}
