@@ -128,7 +128,12 @@ spec:
       # Keep this period a minute longer.
       terminationGracePeriodSeconds: 3660
       enableServiceLinks: false # topic/service takes variables that start with STELE_ for flags
-      securityContext: {runAsNonRoot: true, runAsUser: 1000, fsGroup: 1000, fsGroupChangePolicy: OnRootMismatch}
+      securityContext: # with that of the container, it meets the pod security standard "restricted"
+        runAsNonRoot: true
+        runAsUser: 1000
+        fsGroup: 1000
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
       affinity:
         podAntiAffinity: # a terminating pod still occupies its machine
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -138,6 +143,9 @@ spec:
       containers:
         - name: stele
           image: stele-cluster:1.0.0
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
           resources:
             requests: {cpu: "1", memory: 2Gi}
             limits: {memory: 2Gi}

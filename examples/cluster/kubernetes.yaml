@@ -114,7 +114,12 @@ spec:
       # the others have a majority without it, for at most -stop-wait. Keep this period a minute longer.
       # -stop-delay covers the time in which stele-http still sends requests to a deleted pod.
       terminationGracePeriodSeconds: 86460
-      securityContext: {runAsNonRoot: true, runAsUser: 1000, fsGroup: 1000, fsGroupChangePolicy: OnRootMismatch}
+      securityContext: # with that of the container, it meets the pod security standard "restricted"
+        runAsNonRoot: true
+        runAsUser: 1000
+        fsGroup: 1000
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -124,6 +129,9 @@ spec:
       containers:
         - name: stele
           image: stele-cluster:1.0.0
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
           resources:
             requests: {cpu: "1", memory: 2Gi}
             limits: {memory: 2Gi}

@@ -85,6 +85,23 @@ func TestDockerfileSuitsTheManifests(t *testing.T) {
 	require.Contains(t, string(module), "\ngo "+find(`ARG GO_IMAGE=golang:(\S+)`))
 }
 
+func TestManifestsMeetTheRestrictedPodStandard(t *testing.T) {
+	for _, file := range manifests {
+		text := fromExample(t, file, `(?s)(.*)`)
+		require.Equal(t, 1, strings.Count(text, " image: "), "each container needs the settings")
+
+		for _, required := range []string{
+			"\n        runAsNonRoot: true\n",
+			"\n        seccompProfile: {type: RuntimeDefault}\n",
+			"\n            allowPrivilegeEscalation: false\n",
+			"\n            capabilities: {drop: [ALL]}\n",
+		} {
+			require.Contains(t, text, required, file)
+		}
+		require.NotRegexp(t, `\b(host(Network|PID|IPC|Path|Port)|privileged|sysctls|procMount|nfs):`, text, file)
+	}
+}
+
 func TestManifestsHaveAServiceOfReadyPods(t *testing.T) {
 	for _, file := range manifests {
 		spec := fromExample(t, file, `(?s)name: stele-http\n(.*?)\n---`)
