@@ -113,6 +113,24 @@ func TestNewNeedsAuthenticationOrInsecure(t *testing.T) {
 	})
 }
 
+func TestTheTokenForMetricsAllowsNothingElse(t *testing.T) {
+	withHost(t, func(h *host) {
+		issued := get[struct{ Token string }](h, "POST /metrics/token").Token
+		scraper := "Authorization: Bearer " + issued
+		require.Equal(h, "73001394d35e1ccab3732b9c26e7181d411cb0b729db5b8781a4343da6df1fbf", issued, "scrapers keep it across upgrades")
+
+		for _, o := range server.Operations() {
+			request := regexp.MustCompile(`\{\w+\}`).ReplaceAllString(o.Route, "x")
+			status, _ := h.do(request, scraper)
+			require.Equal(h, !slices.Contains([]string{"metrics", "ready", "inSync"}, o.Name), status == 401, request)
+		}
+
+		status, body := h.do("GET /metrics")
+		require.Equal(h, 401, status)
+		require.Contains(h, body, "stele metrics-token")
+	})
+}
+
 func TestEveryOperationChecksAccess(t *testing.T) {
 	// Only these show names, numbers and settings, and nothing of a record.
 	const describes = "listTopics describeTopic topicSettings listPartitions offsets listGroups listGroupLags describeGroup listAllQueues listQueues describeQueue " +

@@ -24,7 +24,7 @@ var commandGroups = []commandGroup{
 	{"Copy records between topics", []string{"attach", "attachments", "delay", "detach", "mirror"}},
 	{"Run, add and remove nodes", []string{"node", "join", "init", "can-stop", "decommission", "move", "transfer", "promote"}},
 	{"Back up and restore", []string{"backup", "restore", "archive"}},
-	{"Secure a cluster", []string{"cert", "rules"}},
+	{"Secure a cluster", []string{"cert", "rules", "metrics-token"}},
 	{"Recover from data loss", []string{"inspect", "recover", "quarantine", "forget"}},
 	{"Other commands", []string{"version", "completion"}},
 }

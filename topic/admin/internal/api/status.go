@@ -118,3 +118,8 @@ func PartitionAnswer(g stele.PartitionStatus, names map[stele.NodeID]string) Gro
 	}
 	return line
 }
+
+// A MetricsToken is a bearer token that allows only GET /metrics.
+type MetricsToken struct {
+	Token string `json:"token"`
+}

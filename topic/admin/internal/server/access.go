@@ -72,7 +72,12 @@ func (s *Server) guard(next http.Handler) http.Handler {
 			if isPage(r) && s.config.Token != "" {
 				w.Header().Set("WWW-Authenticate", `Basic realm="stele"`)
 			}
-			reject(http.StatusUnauthorized, "missing or wrong API token: use -api-token-file or -cert-dir, or send Authorization: Bearer TOKEN", err)
+
+			text := "missing or wrong API token: use -api-token-file or -cert-dir, or send Authorization: Bearer TOKEN"
+			if r.URL.Path == metricsPath && s.config.Token != "" {
+				text += "; for a scraper, get one that allows nothing else with `stele metrics-token`"
+			}
+			reject(http.StatusUnauthorized, text, err)
 		case !s.config.Insecure && mayBeForged(r):
 			reject(http.StatusForbidden, "a change without a bearer token needs an Origin header that matches its host", nil)
 		default:
@@ -89,6 +94,8 @@ func (s *Server) authenticate(r *http.Request) (User, error) {
 		return User{"anonymous", Describe}, nil
 	case s.config.Token != "" && hasToken(r, *s.token.Load()):
 		return User{"token", Change}, nil
+	case s.config.Token != "" && r.URL.Path == metricsPath && hasToken(r, metricsTokenOf(*s.token.Load())):
+		return User{"metrics", Describe}, nil
 	case s.config.Authenticate != nil:
 		user, err := s.config.Authenticate(r)
 		if err == nil && user.Access > Change {

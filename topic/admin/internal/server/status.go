@@ -34,6 +34,9 @@ func nodeOps() []declaration {
 		plain("inSync", "GET /in-sync", jsonType, func(s *Server) http.Handler { return s.node.InSyncHandler() },
 			"report whether the node has caught up, so that another may stop\nThe status is 200 or 503.").needsOnly(),
 		plain("metrics", "GET /metrics", "text/plain", (*Server).metrics, "serve Prometheus metrics, if they are configured").needsOnly(),
+		unary("metricsToken", "POST /metrics/token", Change, (*Server).metricsToken,
+			"print a bearer token that allows only reading the metrics\nIt works on every node that has the same API token, and changes with that token.").
+			command("metrics-token", printMetricsToken),
 		plain("statusPage", "GET "+pagePath, "text/html", func(s *Server) http.Handler {
 			return statuspage.Handler(s.node)
 		}, "serve the status page"),
