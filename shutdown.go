@@ -339,7 +339,7 @@ func (n *Node) warnOfSkippedHandOver() {
 // If records may not have been delivered, the error gives their number and has the outcome Unknown. It also
 // has any failure that [Producer.Close] would return for a producer that is still open.
 //
-// A node that has started an archiver has a last point written before it interrupts handlers, in at most six
+// A node that has started an archiver has a last point written after the second step, in at most six
 // seconds. If its stop leaves no majority and the archive may lack writes, the first call returns an error
 // with the outcome Unknown.
 //

@@ -19,7 +19,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "Cluster {{ $labels.cluster }} has no node that is ready and exports metrics. If you removed the cluster, silence this alert for 25 hours."
+          summary: "Cluster {{ $labels.cluster }} has no node that is ready and exports metrics. If you removed the cluster, or changed its job or namespace, silence this alert for 25 hours."
       # The other members stop exporting a link to a node once it has left the cluster.
       - alert: SteleNodeMissing
         expr: |

@@ -14,7 +14,10 @@ import (
 	"github.com/stelelog/stele/internal/testkit/bucket"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/lease"
+	"github.com/stelelog/stele/topic/topictest"
+	"github.com/stelelog/stele/transport"
 )
 
 // rarely leaves all points to the test and to the stops.
@@ -150,6 +153,42 @@ func TestMembersThatStopJustAfterTheWriterStillWriteALastPoint(t *testing.T) {
 		stopping.Wait()
 		require.Equal(s, "after the writer", s.scanned(Query{}, "t"))
 	})
+}
+
+// The second point of a stop fails if the writer leaves meanwhile.
+func TestAStopAfterWhichNothingIsUnarchivedDoesNotFail(t *testing.T) {
+	longtest.SkipSlow(t)
+	for late := range 3 {
+		virtual.Test(t, func(t *testing.T) {
+			// The delays let the writer finish its own point first.
+			network := transport.NewNetwork(1, nil)
+			network.SetFaults(transport.Faults{MinLatency: 200 * time.Microsecond, MaxLatency: time.Millisecond})
+			f := feature.On(t, nil)
+			f.Cluster = topictest.StartOn(t, 3, func(name, _ string) transport.Transport { return network.Transport(name + ":1") },
+				func(cfg *stele.Config) { cfg.Tick = 0 })
+
+			s := newSite(f, new(bucket.Memory), Config{})
+			s.store.SetFault(slowly(30 * time.Millisecond))
+			s.Create("t", stele.TopicConfig{})
+			for i := range 3 {
+				s.archive(i, s.Node(i))
+			}
+			s.put("written")
+			time.Sleep(12 * time.Second)
+
+			var stopping sync.WaitGroup
+			for i := range 3 {
+				node := s.Node(i)
+				stopping.Go(func() {
+					if i == late {
+						time.Sleep(5 * time.Second)
+					}
+					assert.NoError(t, node.Close(s.Ctx), "node %d, with node %d last", i, late)
+				})
+			}
+			stopping.Wait()
+		})
+	}
 }
 
 func TestTheRenewalsOfALeaseFailNoStop(t *testing.T) {

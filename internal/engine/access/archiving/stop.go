@@ -187,21 +187,25 @@ func (m *Member) stopWithPoints(ctx context.Context, step time.Duration, hasStop
 	}
 
 	hasMajority := all.isMajority(all.count(staying) + all.count(closing) + all.unfinished())
+
+	// A later point also fails if the others have just left. It then matters only if records are unarchived.
+	failed := err != nil && hasMajority
+
 	switch {
 	case all.count(staying) > 0:
 		// That member is not frozen, but a second point has what was written during the wait.
 		if err == nil && hasMajority {
 			err = within(ctx, step, m.AwaitPoint)
 		}
-		return stopResult{err: errors.Join(err, errMinority), last: true, failed: err != nil && hasMajority}
+		return stopResult{err: errors.Join(err, errMinority), last: true, failed: failed}
 	case all.unfinished() > 0: // a freeze would refuse the results of their jobs
-		return stopResult{err: errors.Join(err, errUnfinished), last: true, failed: err != nil && hasMajority}
+		return stopResult{err: errors.Join(err, errUnfinished), last: true, failed: failed}
 	case err != nil && !hasMajority: // a second point would fail too
 		return stopResult{err: err, last: true}
 	}
 
 	err = within(ctx, step, func(ctx context.Context) error { return m.finalPoint(ctx, all, hasStopped) })
-	return stopResult{err: err, last: true, failed: err != nil && hasMajority}
+	return stopResult{err: err, last: true, failed: failed && err != nil}
 }
 
 // askStages asks all members for their stages. It counts in missed the polls in a row that each has left unanswered.

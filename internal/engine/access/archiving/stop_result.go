@@ -19,7 +19,7 @@ var (
 type stopResult struct {
 	err    error // why the archive may lack writes; nil after a final point
 	last   bool  // no majority stays, so no later point will have them
-	failed bool  // a point has failed although a majority was running
+	failed bool  // the first point has failed although a majority was running
 }
 
 // CheckStop returns an error if the node's stop leaves no majority, and the archive may lack acknowledged writes.
