@@ -21,7 +21,7 @@ func Plural[N ~int | ~uint32 | ~uint64](n N, one, many string) string {
 const (
 	MaxRecord  = 16 << 20              // the library's limit of a record, in bytes
 	MaxBody    = MaxRecord + (1 << 20) // of a produce request: the largest record and its separator, or many small ones
-	MaxRecords = 100_000               // of a produce request
+	MaxRecords = 100_000               // of a request
 	MaxTimeout = 5 * time.Minute
 )
 

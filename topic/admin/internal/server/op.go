@@ -346,7 +346,9 @@ func (s *Server) perform(
 	var body any
 	if o.Body != nil {
 		body = reflect.ValueOf(in).Elem().FieldByName("Body").Addr().Interface()
-		if err := readBody(w, r, body); err != nil {
+		reserved, err := s.readBody(w, r, body)
+		defer s.bodies.give(reserved)
+		if err != nil {
 			return err
 		}
 	}

@@ -190,25 +190,18 @@ func (l *list) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// maxRawBody bounds a Body of type []byte.
-const maxRawBody = 1 << 20
-
-// readBody reads the Body of an operation's input.
-func readBody(w http.ResponseWriter, r *http.Request, body any) (err error) {
-	if raw, ok := body.(*[]byte); ok {
-		*raw, err = readAll(w, r, maxRawBody)
-		return err
-	}
-	return readJSON(w, r, body)
-}
-
 // readJSON reads a small body strictly; none at all is the zero value.
 func readJSON(w http.ResponseWriter, r *http.Request, v any) error {
-	body, err := readAll(w, r, 64<<10)
+	body, err := readAll(w, r, maxSmallJSON)
 	if err != nil || len(body) == 0 {
 		return err
 	}
-	dec := json.NewDecoder(bytes.NewReader(textfile.Decode(body)))
+	return decodeJSON(textfile.Decode(body), v)
+}
+
+// decodeJSON decodes one value, and refuses unknown fields.
+func decodeJSON(text []byte, v any) error {
+	dec := json.NewDecoder(bytes.NewReader(text))
 	dec.DisallowUnknownFields()
 	if err := dec.Decode(v); err != nil {
 		return badRequest("the body: %v", err)

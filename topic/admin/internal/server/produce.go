@@ -32,16 +32,9 @@ func (s *Server) produce(ctx context.Context, w http.ResponseWriter, r *http.Req
 		return badRequest("%v", err)
 	}
 
-	if r.ContentLength > api.MaxBody {
-		return &requestError{http.StatusRequestEntityTooLarge, stele.OutcomeRefused,
-			fmt.Sprintf("the body has %d bytes: want at most %d", r.ContentLength, api.MaxBody)}
-	}
-	size := r.ContentLength
-	if size < 0 {
-		size = api.MaxBody
-	}
-	if !s.bodies.take(size) {
-		return &requestError{http.StatusServiceUnavailable, stele.OutcomeRetry, "too many records are on their way through this node"}
+	size, err := s.reserveBody(r, api.MaxBody, 1)
+	if err != nil {
+		return err
 	}
 	defer s.bodies.give(size)
 

@@ -23,7 +23,7 @@ import (
 )
 
 const (
-	maxBodies = 256 << 20 // of all produce requests together
+	maxBodies = 256 << 20 // of all requests with records together
 
 	bodyTimeout    = 30 * time.Second // to receive a request
 	writeTimeout   = 30 * time.Second // to take a piece of an answer
