@@ -53,6 +53,24 @@ func (s *Service) Stop(ctx context.Context) error {
 	return s.producer.close(ctx)
 }
 
+// UntilStop returns a copy of ctx that is also canceled when the service begins to stop. Use it for
+// an endless response, such as an event stream, which would otherwise delay the stop by all of -drain:
+//
+//	ctx, cancel := s.UntilStop(r.Context())
+//	defer cancel()
+//
+// Under [Main] and [Run], the context is canceled after -stop-delay and -stop-wait, when the service
+// stops accepting requests. The handler can then still write, and use the node. After [Start], it is
+// canceled when Stop is called or the node is closed. The caller must call cancel.
+func (s *Service) UntilStop(ctx context.Context) (_ context.Context, cancel context.CancelFunc) {
+	ctx, end := context.WithCancel(ctx)
+	release := context.AfterFunc(s.streams, end)
+	return ctx, func() {
+		release()
+		end()
+	}
+}
+
 // awaitWorkers returns when all workers have returned, or when Stop must give up.
 func (s *Service) awaitWorkers(ctx context.Context) {
 	select {
