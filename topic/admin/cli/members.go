@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"net/url"
 	"slices"
@@ -177,6 +178,8 @@ the fix.
 
 To remove a node that has failed, use -if-dead. Unlike -force, it refuses to remove a node
 that is not marked dead, or to leave fewer than three voters, even with -when-possible.
+A failed node is marked after about 30 s. With -wait, the command waits up to two minutes
+for that mark.
 
 -plan shows what would happen and changes nothing. It exits with status 5 if the
 decommission would be refused with the same flags.
@@ -224,6 +227,17 @@ func runDecommission(ctx context.Context, args []string, con console) error {
 			return f.planDecommission(ctx, c, path, q, *whenPossible)
 		}
 
+		if *ifDead && *wait && !f.isTrue("dry-run") {
+			blocks := func() []api.BlockInfo {
+				var plan api.PlanAnswer
+				_ = c.CallJSON(ctx, http.MethodGet, path, maps.Clone(q), nil, &plan) // the request itself reports an error
+				return plan.Blocked
+			}
+			if err := awaitDeadMark(ctx, con.err, *name, blocks); err != nil {
+				return err
+			}
+		}
+
 		if *whenPossible {
 			q.Set("when-possible", "true")
 		}
@@ -239,6 +253,36 @@ func runDecommission(ctx context.Context, args []string, con console) error {
 		}
 		return f.watchDecommission(ctx, c, begun.DepartureAnswer)
 	})
+}
+
+// deadMarkWait bounds the wait for a member to be marked dead. Without a bound, a command with a
+// mistyped name would remove a healthy member at its next outage.
+const deadMarkWait = 2 * time.Minute
+
+// awaitDeadMark waits while the blocks of a decommission say that its member is not marked dead. It
+// fails only if ctx ends, and leaves any refusal to the request that follows.
+func awaitDeadMark(ctx context.Context, notes io.Writer, name string, blocks func() []api.BlockInfo) error {
+	mayClear := func() bool {
+		all := blocks()
+		has := func(code stele.BlockCode) bool {
+			return slices.ContainsFunc(all, func(b api.BlockInfo) bool { return b.Code == code.String() })
+		}
+		return has(stele.BlockAlive) && !has(stele.BlockVoters) // the mark would not add a voter
+	}
+	if !mayClear() {
+		return nil
+	}
+
+	fmt.Fprintf(notes, "waiting up to %v for %s to be marked dead\n", deadMarkWait, name)
+	for began := time.Now(); time.Since(began) < deadMarkWait; {
+		if clock.Sleep(ctx, 500*time.Millisecond, nil) != nil {
+			return ctx.Err()
+		}
+		if !mayClear() {
+			break
+		}
+	}
+	return nil
 }
 
 // planDecommission shows what a decommission would do. It fails if the decommission would be refused.
