@@ -41,3 +41,19 @@ func TestAll(t *testing.T) {
 		require.Equal(t, []lease.Entry{entry("shard/a", a), entry("shard/b", b)}, got)
 	})
 }
+
+func TestALeaseWithoutAValueNamesItsNode(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *topictest.Cluster) {
+		client := c.Connect()
+		u := open(t, client)
+		for want, value := range map[string][]byte{client.Name(): nil, "own": []byte("own"), "": {}} {
+			l, err := u.Acquire(u.ctx, "lock", lease.Options{Value: value})
+			require.NoError(t, err)
+
+			holder, err := u.Holder(u.ctx, "lock")
+			require.NoError(t, err)
+			require.Equal(t, want, string(holder.Value))
+			require.NoError(t, l.Release(u.ctx))
+		}
+	})
+}
