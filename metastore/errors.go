@@ -183,7 +183,8 @@ type InvalidError struct {
 }
 
 func (e *InvalidError) Error() string {
-	return fmt.Sprintf("metastore: %s is %s: want %s", e.Field, e.Value, e.Allowed)
+	// Every package reports its invalid arguments with this type, so the text does not name this one.
+	return fmt.Sprintf("stele: %s is %s: want %s", e.Field, e.Value, e.Allowed)
 }
 
 // Unwrap returns raftlog.ErrRefused.
