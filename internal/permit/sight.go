@@ -76,20 +76,27 @@ func (g *Gate) Sight(ctx context.Context, user string, meta *metastore.Store) (S
 	if user == "" || g.authorize == nil {
 		return SeesAll, nil
 	}
-	if sight, ok := g.sights.get(user); ok {
+
+	// A denial is not final even for a moment, because the user may just have got a rule. Only its
+	// costly part is remembered, the search of all topics.
+	sight, known := g.sights.get(user)
+	if known && sight != SeesNothing {
 		return sight, nil
 	}
 
 	began := time.Now()
-	sight, err := g.askSight(ctx, user, meta)
+	sight, err := g.askSight(ctx, user, meta, !known)
 	if err != nil {
 		return SeesNothing, undecided(err)
 	}
-	g.sights.put(user, sight, began)
+	if !known || sight != SeesNothing { // otherwise frequent requests would put off the next search for ever
+		g.sights.put(user, sight, began)
+	}
 	return sight, nil
 }
 
-func (g *Gate) askSight(ctx context.Context, user string, meta *metastore.Store) (Sight, error) {
+// askSight asks Authorize. With search, it also asks about each topic for a user without a rule.
+func (g *Gate) askSight(ctx context.Context, user string, meta *metastore.Store, search bool) (Sight, error) {
 	var q inquiry.Inquiry
 	sees, err := g.ask(inquiry.With(ctx, &q), describeCluster(user))
 	switch {
@@ -103,7 +110,7 @@ func (g *Gate) askSight(ctx context.Context, user string, meta *metastore.Store)
 		return SeesOwn, err
 	case q.Listed.Load(): // the answer cannot matter
 		return SeesAll, nil
-	case err == nil:
+	case err == nil && search:
 		sees, err = g.seesAnyTopic(ctx, user, meta)
 	}
 

@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/internal/engine/request"
 	"github.com/stelelog/stele/internal/engine/wire"
+	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/record"
@@ -96,6 +97,10 @@ func (p *Producer) identify() {
 		if errors.As(err, &fenced) {
 			err = &record.FencedError{Producer: last.id, Epoch: last.epoch, Current: record.ProducerEpoch(fenced.Epoch)}
 		}
+		if permit.IsDenial(err) && p.cfg.Name == "" { // the right may return, and a store cannot replace its producer
+			p.failAwaitingID(err)
+			return
+		}
 		if errors.Is(err, raftlog.ErrRefused) {
 			p.fence(err)
 			return
@@ -130,6 +135,20 @@ func (p *Producer) expireWaiting(err error) {
 	p.mu.Unlock()
 	for _, q := range queues {
 		q.waitingFor(err)
+	}
+}
+
+// failAwaitingID ends the request for a producer ID, and fails the queues that wait for it. The next
+// call opens a new queue, which makes a new request.
+func (p *Producer) failAwaitingID(err error) {
+	p.mu.Lock()
+	p.mu.identifying = false
+	queues := p.mu.awaitingID
+	p.mu.awaitingID = nil
+	p.mu.Unlock()
+
+	for _, q := range queues {
+		q.fail(err)
 	}
 }
 
