@@ -105,6 +105,51 @@ func readKeyring(file *cmdline.File) (stele.Secrets, error) {
 	return s, err
 }
 
+// watchKeyring lists the quoted lines of a keyring as a problem until ctx ends. They are no error, because
+// a secret may have any characters, and members or clients may use it with its quotes.
+func watchKeyring(ctx context.Context, file *cmdline.File, list *problem.List) {
+	quoted := list.Track(problem.KeyringQuoted)
+	defer quoted.End()
+
+	for {
+		text, _ := file.Text() // the node reports a keyring that it cannot read
+		if err := checkUnquoted(text); err != nil {
+			quoted.Fail(problem.Subject{}, err)
+		} else {
+			quoted.End()
+		}
+
+		if clock.Sleep(ctx, rereadRules, nil) != nil {
+			return
+		}
+	}
+}
+
+// checkUnquoted returns an error that has the numbers of a keyring's quoted lines, but not their text.
+func checkUnquoted(keyring string) error {
+	var lines []string
+	for i, line := range strings.Split(keyring, "\n") {
+		fields := strings.Fields(line)
+		if len(fields) == 0 || fields[0][0] == '#' {
+			continue
+		}
+		if slices.ContainsFunc(fields, isQuoted) || isQuoted(strings.TrimSpace(line)) {
+			lines = append(lines, fmt.Sprint("line ", i+1))
+		}
+	}
+
+	if len(lines) == 0 {
+		return nil
+	}
+	return fmt.Errorf("-keyring-file: %s: want a user and a secret without quotes", strings.Join(lines, ", "))
+}
+
+// isQuoted reports whether s begins and ends with a quote. A generated secret may have one anywhere.
+func isQuoted(s string) bool {
+	const quotes = "\"'`“”‘’"
+	return strings.TrimLeft(s, quotes) != s && strings.TrimRight(s, quotes) != s
+}
+
 // rereadRules is how long the rules are used before their file is read again.
 const rereadRules = 5 * time.Second
 

@@ -25,6 +25,12 @@ var (
 		Advice: "Fix the cause shown in the detail or in the node's log. " +
 			"Until then, the node keeps using the last valid credentials, but would fail to restart.",
 	}
+	KeyringQuoted = &Kind{
+		Code:  "keyring_quoted",
+		Title: "The keyring of node {node} has a user or a secret in quotes",
+		Advice: "The quotes count as part of the name or secret, so a client that omits them cannot connect. " +
+			"Remove them from the lines named in the detail. If members or clients use a secret with its quotes, rotate that secret instead.",
+	}
 	NodeUnauthenticated = &Kind{
 		Code:  "node_unauthenticated",
 		Title: "Node {node} accepts unauthenticated connections on a public address",
