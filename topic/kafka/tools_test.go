@@ -76,6 +76,12 @@ func TestToolsDescribeTheBroker(t *testing.T) {
 		require.NotEmpty(t, configs[1].Configs)
 		require.Equal(t, []int16{0, 0, errInvalidRequest}, []int16{configs[1].ErrorCode, configs[2].ErrorCode, configs[3].ErrorCode})
 
+		version := c.do(&kmsg.DescribeConfigsRequest{Resources: []kmsg.DescribeConfigsRequestResource{
+			{ResourceType: kmsg.ConfigResourceTypeBroker, ResourceName: id, ConfigNames: []string{"inter.broker.protocol.version"}},
+		}}).(*kmsg.DescribeConfigsResponse).Resources[0].Configs
+		require.Len(t, version, 1)
+		require.Equal(t, "3.9-IV0", *version[0].Value)
+
 		require.Equal(t, errSecurityDisabled, c.do(&kmsg.DescribeACLsRequest{}).(*kmsg.DescribeACLsResponse).ErrorCode)
 		require.NotNil(t, c.do(&kmsg.DescribeClientQuotasRequest{}).(*kmsg.DescribeClientQuotasResponse).Entries)
 		require.Empty(t, c.do(&kmsg.ListPartitionReassignmentsRequest{}).(*kmsg.ListPartitionReassignmentsResponse).Topics)

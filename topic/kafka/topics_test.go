@@ -113,6 +113,7 @@ func TestTopicConfigurations(t *testing.T) {
 			{"retention.ms=100 retention.bytes=0 segment.ms=100 delete.retention.ms=5 min.compaction.lag.ms=7", stele.TopicConfig{Retention: stele.Retention{Age: time.Second, Bytes: 1}}},
 			{"retention.ms=9223372036854775807 retention.bytes=9223372036854775807 min.cleanable.dirty.ratio=0.01 max.message.bytes=100", stele.TopicConfig{}},
 			{"min.insync.replicas=2 compression.type=lz4 unclean.leader.election.enable=true max.message.bytes=1048576", stele.TopicConfig{}},
+			{"remote.copy.lag.ms=-1 remote.copy.lag.bytes=1000 max.decompressed.message.bytes=131072 errors.deadletterqueue.group.enable=true", stele.TopicConfig{}},
 			{"cleanup.policy=compact segment.bytes=200", stele.TopicConfig{Compact: true, TombstoneAge: day, MaxCompactionLag: time.Second}},
 		} {
 			name := itoa(int64(i))
@@ -123,6 +124,7 @@ func TestTopicConfigurations(t *testing.T) {
 		for _, bad := range []string{
 			"unknown=1", "retention.ms=-2", "retention.ms=soon", "cleanup.policy=shred", "compression.type=rar", "remote.storage.enable=true",
 			"max.message.bytes=20000000", "min.cleanable.dirty.ratio=NaN", "min.compaction.lag.ms=2 max.compaction.lag.ms=1",
+			"remote.copy.lag.ms=-2", "remote.copy.lag.bytes=-2", "max.decompressed.message.bytes=-1", "errors.deadletterqueue.group.enable=1",
 			"leader.replication.throttled.replicas=" + strings.Repeat("1", 5000),
 		} {
 			require.Equal(t, errInvalidConfig, c.createTopic("bad", bad), bad)
