@@ -84,7 +84,6 @@ func (s *stoppable) terminate(i int) time.Duration {
 	d.Log = s.log
 	d.server = new(http.Server)
 	d.stopKafka = func() {}
-	d.stopFiles = func() {}
 	d.flags.StopTimeout = s.timeout
 	d.flags.StopDelay = s.delay
 	d.flags.Config.Disposable = s.fleet
