@@ -14,7 +14,12 @@ type change struct {
 }
 
 // intended lists the changes that do not fail the comparison. Keep it short, and empty it at each release.
-var intended = []change{}
+var intended = []change{{
+	releases: []string{"edc4da9a"},
+	scenario: "transact",
+	figures:  "transact/[a-z]+/(median|p95)-ms",
+	reason:   "A commit waits until its records are in their topics, which is a second write.",
+}}
 
 // splitIntended separates the regressions from the figures that a listed change explains.
 func splitIntended(changes []change, release, scenario string, names []string) (regressions, excused []string) {
