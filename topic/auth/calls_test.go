@@ -385,7 +385,7 @@ var (
 		Producer.Flush Producer.Close Reader.Offset Reader.AppendTime Reader.HighWatermark Reader.Close Reader.String
 		TopicReader.AppendTime TopicReader.Cursor TopicReader.Close Consumer.Assignment Consumer.Pause Consumer.Resume
 		Transactor.Begin Tx.Abort kv.Topic lease.Topic Lease.Token Lease.Context schedule.Topic
-		state.ReadLocal state.Topic state.Done state.Err state.Close Service.Stop Service.Go`)
+		state.ReadLocal state.Topic state.Done state.Err state.Close Service.Stop Service.Go Service.UntilStop`)
 	// ofUsers are tried by TestTheManualsRightsSuffice.
 	ofUsers = strings.Fields(`Service.Producer Service.Transact Service.Work Service.WorkWith Service.Consume Service.Repeat Service.RepeatWith`)
 )
