@@ -26,7 +26,7 @@ var notCrossed = map[string]string{
 		Store.WatchKey Store.Follow Set.All Set.Holder Set.Watch Scheduler.All Scheduler.Get Scheduler.Status Replica.Read
 		Replica.ReadLocal Leader.Read typed.Store.Get typed.Store.All archive.Describe archive.WaitFirstPoint mirror.Sources`,
 	"they end or change something of their own node": `Node.Close Node.Shutdown Node.WaitToStop Node.ReclaimQuarantined
-		Producer.Close Transactor.Close Tx.Produce Tx.ProduceTo typed.Topic.Add Service.Stop Replica.Close kafka.Serve`,
+		Producer.Close Transactor.Close Tx.Produce Tx.ProduceTo typed.Topic.Add Service.Stop Service.UntilStop Replica.Close kafka.Serve`,
 	"they are part of another row": `Node.NewConsumer Consumer.Close Replica.Lead state.Open service.Start archive.Start`,
 	"it changes only the bucket":   `archive.DeleteHistory`,
 }

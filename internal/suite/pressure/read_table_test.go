@@ -268,8 +268,8 @@ func (n thinNetwork) offerGets(valueBytes int, timeout time.Duration) {
 	excess.stop()
 	assert.GreaterOrEqual(n, called, 95, "small calls above the link's rate")
 
-	// The backlog drains slowly, since most of the link is still in use. It can be as long as the callers' patience.
-	read, called = measure("after the excess", recoveryTime+timeout, 3*time.Second)
+	// The backlog can be as long as the callers' patience, and drains through the 40% of the link that is free.
+	read, called = measure("after the excess", recoveryTime+timeout*10/4, 3*time.Second)
 	assert.Equal(n, 100, min(read, called), "after the excess")
 	checkBystanders()
 }
