@@ -106,8 +106,9 @@
 // Snappy, and other clients get gzip. That conversion costs CPU time.
 //
 // A fetch passes over redriven records, unless the topic is or was compacted. If it finds nothing else, it
-// gets an empty batch that spans their offsets. Up to version 10 of Fetch, that batch has a null record
-// before the requested offset, which clients drop.
+// gets a commit marker at their last offset. Up to version 10 of Fetch, it instead gets a batch that spans them, with a
+// null record before the requested offset, which clients drop. If the partition ends there, the listener moves the
+// offset of each group that has read all other records to that end.
 //
 // A search by time finds the first record whose timestamp is not earlier. Once a request has read 1
 // GiB, it overlooks timestamps that are more than a minute ahead of their append time.

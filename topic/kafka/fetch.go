@@ -263,6 +263,10 @@ func (c *call) readRouted(ctx context.Context, p *fetching, room int, records *[
 	if err != nil {
 		return false, refuse(errStorage, "%v", err)
 	}
+
+	if conv.gapEnd > from {
+		c.gaps.add(p.route.Partition, gap{from: from, end: conv.gapEnd, isLast: conv.gapEnd == f.End, seen: time.Now()})
+	}
 	return full || (room == 0 && from < f.End), nil
 }
 

@@ -8,6 +8,7 @@ import (
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/engine/admit"
 	"github.com/stelelog/stele/internal/engine/batch"
+	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 )
 
@@ -94,7 +95,8 @@ type converter struct {
 	builder batch.Builder
 	headers []topic.Header
 	walk    topic.BatchRecords
-	large   bool // its buffers are too large to keep
+	large   bool           // its buffers are too large to keep
+	gapEnd  storage.Offset // of the last call of toKafka if that found only redriven records, and otherwise 0
 }
 
 func (s *server) getConverter() *converter { return s.codecs.Get().(*converter) }

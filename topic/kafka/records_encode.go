@@ -87,7 +87,9 @@ func (c *converter) toKafka(
 
 	w.close()
 
+	c.gapEnd = 0
 	if !found && gapEnd > from {
+		c.gapEnd = gapEnd
 		w.gap(from, gapEnd, as.padsGaps)
 		if len(w.out) > limit && !force {
 			return w.out[:len(out)], true, nil
