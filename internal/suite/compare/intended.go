@@ -19,6 +19,11 @@ var intended = []change{{
 	scenario: "transact",
 	figures:  "transact/[a-z]+/(median|p95)-ms",
 	reason:   "A commit waits until its records are in their topics, which is a second write.",
+}, {
+	releases: []string{"edc4da9a"},
+	scenario: `store-outage.*shutdown of member \d and \d more|shutdown of member \d and \d more.*store-outage`,
+	figures:  "service-stop/during/success",
+	reason:   "A stop that ends the majority returns an error if it cannot write the archive's last point.",
 }}
 
 // splitIntended separates the regressions from the figures that a listed change explains.
