@@ -252,7 +252,8 @@ func (c *cluster) options(n *node, g raftlog.GroupID, l *ledger) raftlog.GroupOp
 	o := raftlog.GroupOptions{
 		Group: g, Replica: replicaOf(g, n.id), Peers: map[raftlog.ReplicaID]raftlog.NodeID{},
 		Machine: l, Recover: l.recover, LazyCommits: true, Prewrite: c.prewrite,
-		Essential: func(data []byte) bool { return strings.HasPrefix(string(data), "essential") },
+		Essential:  func(data []byte) bool { return strings.HasPrefix(string(data), "essential") },
+		FreesSpace: func(data []byte) bool { return strings.HasPrefix(string(data), "removal") },
 	}
 	var conf raftlog.ConfState
 	for _, other := range c.nodes {

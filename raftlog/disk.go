@@ -82,6 +82,30 @@ func (h *Host) room(full *DiskFullError) int64 {
 	return (full.Left - pending - h.backed(full)/8*3) / 2
 }
 
+// freesSpace reports whether a proposal leads to the removal of data.
+func (g *Group) freesSpace(data []byte) bool { return g.frees != nil && g.frees(data) }
+
+// largeRemoval is the size above which a proposal that frees space does not get the last of the room.
+const largeRemoval = 64 << 10
+
+// takeReserve reports whether a proposal frees space and fits in the reserve of a full disk, and counts it if so.
+func (g *Group) takeReserve(full *DiskFullError, data []byte) bool {
+	h := g.host
+	size := int64(len(data))
+
+	// Otherwise a snapshot that turns out too large would leave no room for the deletions that make it smaller.
+	room := h.room(full)
+	if size > largeRemoval {
+		room -= h.backed(full) / 64
+	}
+	if size > room || !g.freesSpace(data) {
+		return false
+	}
+
+	h.admitted.Add(size)
+	return true
+}
+
 // spaceForAppends returns the disk state that pings report: whether the disk lacks space for an
 // append of the usual size, and otherwise how many bytes of entries fit, or 0 if there is no limit.
 func (h *Host) spaceForAppends() (refuses bool, room int64) {
@@ -101,7 +125,7 @@ func (h *Host) spaceForAppends() (refuses bool, room int64) {
 // longer is. Call it after each poll of the disk. It does not block.
 //
 // While the disk is full, leaders reject proposals with full, except those that
-// GroupOptions.Essential allows, and transfer leadership to a voter with free space if there is
+// GroupOptions.Essential or FreesSpace allows, and transfer leadership to a voter with free space if there is
 // one. Reads and elections continue. Followers accept appends until three eighths of the
 // reserve are left (down to 9/32 for the records that a new leader needs, and a quarter
 // for metadata and small essential entries), and resume when space is freed.

@@ -44,6 +44,7 @@ func (l *loop) followersLackRoom(g *Group, data []byte) bool {
 	// All pending proposals of the node, which include this one, may be for the same follower.
 	needed := l.h.stats.uncommitted.Load() - l.h.stats.stuck.Load()
 	switch {
+	case g.freesSpace(data): // the margin is there for such proposals
 	case !g.isEssential(data):
 		needed += roomMargin
 	case len(data) <= smallAppend:
