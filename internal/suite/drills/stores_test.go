@@ -24,7 +24,8 @@ var storeDrills = []drill{{
 	code:    "expiry_late",
 	subject: stele.ProblemSubject{Node: "node-0", Topic: "_stele.kv.keys"},
 	cause: func(t *testing.T) (*stele.Node, func()) {
-		f := feature.Start(t, 1)
+		// Up to cluster version 11, a full disk prevents expiry.
+		f := feature.Start(t, 1, func(cfg *stele.Config) { cfg.MaxVersion = 11 })
 		store, err := kv.Open(f.Ctx, f.Node(0), "keys", kv.Config{})
 		require.NoError(t, err)
 		f.OK(store.Commit(f.Ctx, kv.Put("key", nil).WithTTL(10*time.Second)))

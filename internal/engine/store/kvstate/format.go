@@ -173,6 +173,33 @@ func decodeCommand(b []byte) (Command, error) {
 	return c, d.End()
 }
 
+// removes implements stores.Kind.Removes. It allocates nothing, because it sees every command.
+func removes(command []byte) bool {
+	d := codec.NewDecoder(command, errMalformed)
+	d.Version(version)
+	if kind := CommandType(d.Byte() &^ checkedBit); kind != CommandCommit {
+		return kind != CommandConfigure
+	}
+
+	deletes := false
+	d.Uvarint() // history bytes
+	for range d.CountMax(MaxOps, 6) {
+		switch Action(d.Byte()) {
+		case ActionPut:
+			return false
+		case ActionDelete:
+			deletes = true
+		}
+
+		d.Bool()
+		d.Uvarint() // revision
+		d.Uvarint() // TTL
+		d.Bytes(MaxKey)
+		d.Bytes(MaxValue)
+	}
+	return deletes
+}
+
 // A RequestType selects what a Request reads.
 type RequestType uint8
 

@@ -112,7 +112,8 @@ type store struct {
 // Kind returns the state machine type of key-value stores.
 func Kind(memory *pebblestore.Memory) stores.Kind {
 	return stores.Kind{
-		Name: KindName,
+		Name:    KindName,
+		Removes: removes,
 		Open: func(env stores.Env) (stores.Store, error) {
 			steady, err := env.Time.Steady(env.Topic.Name)
 			if err != nil {

@@ -103,6 +103,12 @@ const (
 
 func (o Op) acquires() bool { return o == OpAcquire || o == OpTry || o == OpQueue }
 
+// removes implements stores.Kind.Removes. Ticks count, because they lead to expiries and end with the last lease.
+func removes(command []byte) bool {
+	ending := []Op{OpRelease, OpExpire, OpTick, OpSkip, OpBreak, OpRevoke}
+	return len(command) > 1 && slices.Contains(ending, Op(command[1]))
+}
+
 // A Command is an entry in the log of a set of leases.
 type Command struct {
 	Op   Op

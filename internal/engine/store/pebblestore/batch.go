@@ -124,6 +124,7 @@ type Batch struct {
 	fills  *gaps // may be nil
 
 	deletions uint64 // of single keys
+	hasRange  bool   // it deletes a range
 }
 
 func newBatch(writes *pebble.Batch, prefix []byte) *Batch {
@@ -175,6 +176,7 @@ func (b *Batch) Emptied(first, end []byte, n int) {
 // DeleteRange deletes the keys in [first, end). Each call slows all reads until the next
 // flush, so it is for rare and large deletions.
 func (b *Batch) DeleteRange(first, end []byte) {
+	b.hasRange = true
 	b.fail(b.writes.DeleteRange(b.stored(first), slices.Concat(b.prefix, end), nil))
 }
 

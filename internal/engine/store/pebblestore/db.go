@@ -51,6 +51,8 @@ type DB struct {
 	generation *generation
 	filters    filterShare
 	deletions  atomic.Uint64 // of single keys, in the current reclaimInterval
+	hasRanges  atomic.Bool   // a range was deleted in that interval
+	diskFull   func() bool
 }
 
 // Open opens or creates the local copy of a store.
@@ -80,6 +82,7 @@ func Open(env stores.Env, memory *Memory) (*DB, error) {
 		updated: make(chan struct{}, 1),
 
 		generation: new(generation),
+		diskFull:   env.DiskFull,
 	}
 	db.gaps.hints = make(chan gap, maxHints)
 	db.filters.budget = &memory.filters
@@ -287,8 +290,14 @@ func (db *DB) stopped() error {
 func (db *DB) apply(b *Batch) error {
 	return db.generation.write(func() error {
 		db.gaps.show()
+		err := db.engine.apply(b.writes)
+
+		// Only now would a rewrite see the deletions.
 		db.deletions.Add(b.deletions)
-		return db.engine.apply(b.writes)
+		if b.hasRange {
+			db.hasRanges.Store(true)
+		}
+		return err
 	})
 }
 

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"sync"
 	"time"
@@ -99,7 +100,8 @@ func (e *engine) rewriteIfDue(env ext.Env, late *problem.Tracker) error {
 		return err
 	}
 	for from := []byte{}; from != nil && bytes.Compare(from, last) <= 0; {
-		if from, err = pebbledb.Query(e.guard, func() ([]byte, error) { return e.rewrite(env.Life, from) }); err != nil {
+		from, err = pebbledb.Query(e.guard, func() ([]byte, error) { return e.rewrite(env.Life, from, rewriteBytes, math.MaxUint64) })
+		if err != nil {
 			return err
 		}
 	}
@@ -159,18 +161,20 @@ func (e *engine) setRewritten(t time.Time) error {
 	return errors.Join(err, f.Close())
 }
 
-// rewrite compacts the next tables with keys from the given one on, and returns where to go on, or nil.
-func (e *engine) rewrite(ctx context.Context, from []byte) (next []byte, _ error) {
+// rewrite compacts about step bytes of the tables with keys from the given one on, and returns where to go on, or nil.
+// The new tables need at most written bytes of free space.
+func (e *engine) rewrite(ctx context.Context, from []byte, step, written uint64) (next []byte, _ error) {
 	levels, err := e.pebble.SSTables()
 	if err != nil {
 		return nil, err
 	}
-	firsts, end, size := nextTables(slices.Concat(levels...), from)
+	firsts, end, size := nextTables(slices.Concat(levels...), from, step)
 	if end == nil {
 		return nil, nil
 	}
 
 	// The old tables stay until the new ones are complete, and must not fill the disk meanwhile.
+	size = min(size, written)
 	if disk, err := e.fs.GetDiskUsage(e.dir); err == nil && disk.AvailBytes < 2*size {
 		return nil, fmt.Errorf("it needs %d MiB of free disk space", 2*size>>20+1)
 	}
@@ -184,12 +188,12 @@ func (e *engine) rewrite(ctx context.Context, from []byte) (next []byte, _ error
 	return end, e.pebble.Compact(ctx, from, end, false)
 }
 
-// nextTables chooses about rewriteBytes of the tables that have keys from the given one on. It returns their first
+// nextTables chooses about step bytes of the tables that have keys from the given one on. It returns their first
 // such keys, the end of the range to compact, and their size.
-func nextTables(tables []pebble.SSTableInfo, from []byte) (firsts [][]byte, end []byte, size uint64) {
+func nextTables(tables []pebble.SSTableInfo, from []byte, step uint64) (firsts [][]byte, end []byte, size uint64) {
 	slices.SortFunc(tables, func(a, b pebble.SSTableInfo) int { return bytes.Compare(a.Largest.UserKey, b.Largest.UserKey) })
 	for _, t := range tables {
-		if bytes.Compare(t.Largest.UserKey, from) >= 0 && size < rewriteBytes {
+		if bytes.Compare(t.Largest.UserKey, from) >= 0 && size < step {
 			firsts = append(firsts, slices.MaxFunc([][]byte{t.Smallest.UserKey, from}, bytes.Compare))
 			end = append(slices.Clone(t.Largest.UserKey), 0)
 			size += t.Size

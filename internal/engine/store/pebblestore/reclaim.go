@@ -3,6 +3,7 @@ package pebblestore
 import (
 	"bytes"
 	"cmp"
+	"math"
 	"slices"
 	"time"
 
@@ -20,14 +21,21 @@ import (
 //
 // The share of deleted keys alone is no reason to rewrite. A store whose keys expire at a steady rate is mostly
 // deleted keys at all times, and its own writes start the compactions that it needs.
+//
+// On a full disk, nothing is written that would start them, and the space is needed now. The store then rewrites
+// a range as soon as an eighth of it is deleted.
 
 const (
 	// reclaimInterval is the interval in which deletions are counted.
 	reclaimInterval = 10 * time.Minute
+	// fullInterval replaces reclaimInterval on a full disk.
+	fullInterval = 5 * time.Second
 	// waveRatio is the factor by which the deletions per interval must fall for a wave to have ended.
 	waveRatio = 10
 	// worthReclaiming is the least size of a range that is rewritten, in bytes on disk.
 	worthReclaiming = 4 << 20
+	// reserveBytes is how much a rewrite on a full disk may write without free space, which the node's reserve then provides.
+	reserveBytes = 1 << 20
 )
 
 // A wave describes the deletions since disk space was last reclaimed.
@@ -49,23 +57,48 @@ func (db *DB) reclaimAfterWaves() {
 	end := db.end()
 
 	var w wave
-	for first := true; clock.Sleep(e.lifetime, reclaimInterval, db.done) == nil && !notify.Closed(db.done); first = false {
+	for first := true; ; first = false {
+		full, open := db.awaitInterval()
+		if !open {
+			return
+		}
+
 		// A restart may have interrupted a wave. The tables have its tombstones, but not their times, so they count
 		// as the work of waveRatio intervals. Pebble has loaded the tables' statistics by now.
 		if first {
 			w.peak = (e.tombstones(db.prefix, end) + waveRatio - 1) / waveRatio
 		}
-		if !w.add(db.deletions.Swap(0)) {
+
+		// Pebble frees a deleted range by itself, but only once the deletion has left the memtable.
+		if db.hasRanges.Swap(false) && db.DiskBytes() >= worthReclaiming {
+			_ = e.guard.Run(e.pebble.Flush) // a failed database stops the store
+		}
+
+		ended := w.add(db.deletions.Swap(0))
+		if !ended && !(full && w.peak > 0) {
 			continue
 		}
 
 		// After an error, the next interval tries again. The guard counts failed compactions, and the node reports
 		// a disk that is too full.
 		recent := w.total
-		if e.guard.Run(func() error { return e.reclaim(db.prefix, end, recent) }) == nil {
+		if e.guard.Run(func() error { return e.reclaim(db.prefix, end, recent, full) }) == nil {
 			w = wave{}
 		}
 	}
+}
+
+// awaitInterval waits for reclaimInterval, or until the disk is full. open is false if the store closes first.
+func (db *DB) awaitInterval() (full, open bool) {
+	for range reclaimInterval / fullInterval {
+		if clock.Sleep(db.engine.lifetime, fullInterval, db.done) != nil || notify.Closed(db.done) {
+			return false, false
+		}
+		if db.diskFull() {
+			return true, true
+		}
+	}
+	return false, true
 }
 
 // tombstones returns the number of deletions in the tables that overlap a range, or 0 if the database has failed or closed.
@@ -82,23 +115,35 @@ func (e *engine) tombstones(from, end []byte) uint64 {
 
 // reclaim rewrites the parts of a range that are mostly deleted. The memtable has at most recent deletions.
 // It must be called through e.guard.
-func (e *engine) reclaim(from, limit []byte, recent uint64) error {
+func (e *engine) reclaim(from, limit []byte, recent uint64, full bool) error {
 	// Higher keys are newer than the wave, and the loop would never end if it followed them.
 	last, err := e.lastInTables()
 	for err == nil && from != nil && bytes.Compare(from, last) <= 0 && bytes.Compare(from, limit) < 0 {
-		from, err = e.reclaimNext(from, limit, recent)
+		from, err = e.reclaimNext(from, limit, recent, full)
 	}
 	return err
 }
 
-// reclaimNext is like rewrite, but leaves the range alone unless rewriting its keys below limit frees more bytes than it writes.
-func (e *engine) reclaimNext(from, limit []byte, recent uint64) (next []byte, _ error) {
+// reclaimNext is like rewrite, but leaves the range alone unless half of its bytes below limit are deleted, or an eighth
+// on a full disk.
+func (e *engine) reclaimNext(from, limit []byte, recent uint64, full bool) (next []byte, _ error) {
+	step := uint64(rewriteBytes)
+	share := uint64(2)
+	if full {
+		disk, err := e.fs.GetDiskUsage(e.dir)
+		if err != nil {
+			return nil, err
+		}
+		step = min(max(disk.AvailBytes/3, 2*worthReclaiming), rewriteBytes)
+		share = 8
+	}
+
 	levels, err := e.pebble.SSTables()
 	if err != nil {
 		return nil, err
 	}
 	tables := slices.Concat(levels...)
-	_, end, _ := nextTables(tables, from)
+	_, end, _ := nextTables(tables, from, step)
 	if end == nil {
 		return nil, nil
 	}
@@ -109,23 +154,29 @@ func (e *engine) reclaimNext(from, limit []byte, recent uint64) (next []byte, _ 
 	// The estimate spares a large database the scan below after each small wave.
 	tables = overlapping(tables, from, end)
 	size, err := e.pebble.EstimateDiskUsage(from, end)
-	if err != nil || size < worthReclaiming || deletedBytes(tables, recent) < size/4 {
+	if err != nil || size < worthReclaiming || deletedBytes(tables, recent) < size/share/2 {
 		return end, err
 	}
 
 	// The scan counts bytes before compression, and the estimate counts them after it.
-	half := uint64(float64(size) * compressionRatio(tables) / 2)
+	ratio := compressionRatio(tables)
+	maxLive := uint64(float64(size-size/share) * ratio)
 	live := uint64(0)
 	r := Reader{from: e.pebble}
 	r.scanStored(from, end, func(key, value []byte) bool {
 		live += uint64(len(key) + len(value))
-		return live < half && e.lifetime.Err() == nil
+		return live < maxLive && e.lifetime.Err() == nil
 	})
-	if err := cmp.Or(r.err, e.lifetime.Err()); err != nil || live >= half {
+	if err := cmp.Or(r.err, e.lifetime.Err()); err != nil || live >= maxLive {
 		return end, err
 	}
 
-	return e.rewrite(e.lifetime, from)
+	// A full disk needs space only for the keys that stay, and its reserve has enough for a few.
+	written := uint64(math.MaxUint64)
+	if full {
+		written = max(uint64(float64(live)/ratio), reserveBytes) - reserveBytes
+	}
+	return e.rewrite(e.lifetime, from, step, written)
 }
 
 // deletedBytes estimates generously how many bytes of some tables are deleted, by their own tombstones and by

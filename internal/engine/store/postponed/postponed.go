@@ -69,7 +69,8 @@ func describe(op op, partition uint32, s *queuestate.State) []byte {
 // Kind returns the kind of store that holds delayed tasks.
 func Kind(memory *pebblestore.Memory) stores.Kind {
 	return stores.Kind{
-		Name: reserved.Postponed,
+		Name:    reserved.Postponed,
+		Removes: removes,
 		Open: func(env stores.Env) (stores.Store, error) {
 			db, err := pebblestore.Open(env, memory)
 			if err != nil {

@@ -34,6 +34,8 @@ import (
 //	progress     as above | control
 //	control      term | id of the load(8) | still empty(1)
 //	term         token | id(8)
+//
+// From cluster version 12, a record of either partition may have the header batch.RemovalHeader. Replicas ignore it.
 const version = 1
 
 var errMalformed = raftlog.Refused(errors.New("state: malformed data, or data of a newer release"))

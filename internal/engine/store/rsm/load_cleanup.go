@@ -28,7 +28,7 @@ func (r *Replica[R]) abandonLoad(m marker) {
 	l := r.log
 	l.host.Go(func() {
 		// Without this record, the load counts as running for abandonAfter.
-		_, hold, _ := l.produce(r.lifetime, l.producer, snapshots, topic.Record{Key: chunkKey{id: m.id, number: loadFailed}.encode()})
+		_, hold, _ := l.write(r.lifetime, snapshots, topic.Record{Key: chunkKey{id: m.id, number: loadFailed}.encode()})
 		hold.Release()
 		notify.Wake(r.loadWake)
 	})

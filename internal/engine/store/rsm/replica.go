@@ -220,6 +220,9 @@ func (r *Replica[R]) beginService(ctx context.Context) (end func()) {
 	s.calls.Go(func() { r.takeSnapshots(lifetime) })
 	s.calls.Go(func() { r.eraseLog(lifetime) })
 	s.calls.Go(func() { r.cleanUpLoads(lifetime) })
+	if !r.hostFormat {
+		s.calls.Go(func() { r.compactLog(lifetime) })
+	}
 	if r.serve != nil {
 		s.calls.Go(func() { r.site.Run(func() { r.serve(lifetime) }) })
 	}

@@ -18,7 +18,8 @@
 // After the marker, the writer trims both partitions to the snapshot before. The log thus
 // keeps one interval for replicas that lag. A slower replica starts again from a newer snapshot.
 // While a replica restores and catches up, it holds the log as a backup does, for up to an hour.
-// turn.go chooses the writer, and fallback.go deals with a snapshot that cannot be restored.
+// turn.go chooses the writer, and fallback.go deals with a snapshot that cannot be restored. At rest and on
+// a full disk, compact.go reduces the topic of a store to one snapshot.
 //
 // # Leaders and loads
 //

@@ -51,6 +51,11 @@ func (r *Replica[R]) wantsSnapshot() bool {
 		last = &census{p.last.next, items}
 		r.census.Store(last)
 	}
+
+	// After a compaction, there is no previous snapshot to be replaced.
+	if p.previous.size >= r.snapshotBytes && r.log.startsAt(p.last) {
+		p.previous = extent{}
+	}
 	return ok && p.hasShrunk(r.snapshotBytes, last.items, items)
 }
 

@@ -38,9 +38,8 @@ func (r *Replica[R]) supersedeIfSmaller(ctx context.Context, history *diskHistor
 		return
 	}
 
-	w := &limitedDiscarder{ctx: ctx, left: last.size / 2}
-	err := r.withCapture(func(_ progress, write func(io.Writer) error) error { return write(w) })
-	if err != nil && w.left >= 0 {
+	_, err := r.measureSnapshot(ctx, last.size/2, false)
+	if err != nil && !errors.Is(err, errOverLimit) {
 		return // the next check tries again
 	}
 
@@ -52,14 +51,31 @@ func (r *Replica[R]) supersedeIfSmaller(ctx context.Context, history *diskHistor
 
 var errOverLimit = errors.New("state: the snapshot exceeds the limit of its measurement")
 
+// measureSnapshot returns the size of a snapshot in bytes, or errOverLimit. If compressed is set, it estimates the
+// size on disk.
+func (r *Replica[R]) measureSnapshot(ctx context.Context, limit int64, compressed bool) (int64, error) {
+	w := &limitedDiscarder{ctx: ctx, left: limit, compressed: compressed}
+	err := r.withCapture(func(_ progress, write func(io.Writer) error) error { return write(w) })
+	if w.left < 0 {
+		return 0, errOverLimit
+	}
+	return limit - w.left, err
+}
+
 // A limitedDiscarder is like a discarder, but fails once left, in bytes, is negative.
 type limitedDiscarder struct {
-	ctx  context.Context
-	left int64
+	ctx        context.Context
+	left       int64
+	compressed bool // it counts the bytes after compression
 }
 
 func (d *limitedDiscarder) Write(p []byte) (int, error) {
-	d.left -= int64(len(p))
+	size := float64(len(p))
+	if d.compressed {
+		size /= storedChunk{data: p}.compression()
+	}
+
+	d.left -= int64(size)
 	if d.left < 0 {
 		return 0, errOverLimit
 	}

@@ -69,7 +69,7 @@ func (r *Replica[R]) takeSnapshots(ctx context.Context) {
 				failing.Fail(problem.Subject{Topic: r.log.topic.Name}, fmt.Errorf("snapshot: %w", err))
 				r.logger.Warn("cannot take a snapshot; the log grows until one succeeds", zap.Error(err))
 				pause = backoff.Next(pause, time.Second, 10*time.Minute)
-				_ = clock.Sleep(ctx, pause, nil) // the loop checks ctx
+				r.pauseUntilSnapshot(ctx, pause)
 			}
 			trim()
 		case untrimmed != extent{}:
@@ -85,6 +85,16 @@ func (r *Replica[R]) takeSnapshots(ctx context.Context) {
 			case <-r.snapshotWake:
 			case <-ctx.Done():
 			}
+		}
+	}
+}
+
+// pauseUntilSnapshot sleeps after a failed snapshot. It returns early if another one succeeds, which ends the problem.
+func (r *Replica[R]) pauseUntilSnapshot(ctx context.Context, pause time.Duration) {
+	last := r.progress().last
+	for ; pause > 0 && r.progress().last == last; pause -= trimRetry {
+		if clock.Sleep(ctx, min(pause, trimRetry), nil) != nil {
+			return
 		}
 	}
 }
@@ -170,7 +180,8 @@ func (r *Replica[R]) snapshot(ctx context.Context, t tail, exclusive bool) (behi
 	abandoned := t.failed() || (exclusive && t.unfinished(r.progress()))
 
 	// Chunks can be trimmed only behind complete snapshots, so a machine that keeps failing must not add any.
-	if abandoned {
+	err = r.checkRoom(ctx)
+	if err == nil && abandoned {
 		err = r.withCapture(func(_ progress, write func(io.Writer) error) error { return write(discarder{ctx}) })
 	}
 

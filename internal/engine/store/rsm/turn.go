@@ -62,7 +62,7 @@ func (l *Log) readTail(ctx context.Context) (t tail, err error) {
 
 // appendNotice appends a claim or a notice of failure, and returns its offset.
 func (l *Log) appendNotice(ctx context.Context, notice uint64, next storage.Offset) (storage.Offset, error) {
-	offset, hold, err := l.produce(ctx, l.producer, snapshots, topic.Record{Key: chunkKey{noticeID, next, notice}.encode()})
+	offset, hold, err := l.write(ctx, snapshots, topic.Record{Key: chunkKey{noticeID, next, notice}.encode()})
 	hold.Release()
 	return offset, err
 }

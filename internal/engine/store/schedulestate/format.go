@@ -89,6 +89,11 @@ const (
 	opRecurInGaps op = 10
 )
 
+// removes implements stores.Kind.Removes. Firing does not count: it frees nothing, and the record could no longer be canceled.
+func removes(command []byte) bool {
+	return len(command) > 1 && (op(command[1]) == opCancel || op(command[1]) == opSettle)
+}
+
 // A Topic is a destination topic, with a lower bound of its partition count.
 type Topic struct {
 	Incarnation storage.Incarnation

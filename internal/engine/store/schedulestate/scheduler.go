@@ -63,7 +63,8 @@ func FiredAt(m copystate.Mark) storage.Offset { return storage.Offset(m.Sequence
 // Kind returns the kind of store that holds scheduled records.
 func Kind(memory *pebblestore.Memory) stores.Kind {
 	return stores.Kind{
-		Name: Name,
+		Name:    Name,
+		Removes: removes,
 		Open: func(env stores.Env) (stores.Store, error) {
 			steady, err := env.Time.Steady(env.Topic.Name)
 			if err != nil {

@@ -109,7 +109,8 @@ func (s *Service) Handle(t metastore.Topic) (*Handle, error) {
 	if err != nil {
 		return nil, err
 	}
-	h := &Handle{service: s, topic: t, log: log}
+	kind, _ := s.kindOf(t.Name)
+	h := &Handle{service: s, topic: t, log: log, removes: kind.Removes}
 	h.window.free = semaphore.NewWeighted(windowBytes)
 	log.WantOutputsIf(h.wantsOutputs)
 	s.handles[t.Incarnation] = h
@@ -199,11 +200,17 @@ func (s *Service) runsHere(t *metastore.Topic) (Kind, bool) {
 	if t == nil || s.cfg.FS == nil || t.State != metastore.TopicActive || t.IsSystem() || !reserved.HoldsMachine(t) {
 		return Kind{}, false
 	}
-	if _, mine := t.Partitions[0].On(s.env.Node); mine {
-		for _, k := range s.cfg.Kinds {
-			if strings.HasPrefix(t.Name, reserved.Prefix+k.Name+".") {
-				return k, true
-			}
+	if _, mine := t.Partitions[0].On(s.env.Node); !mine {
+		return Kind{}, false
+	}
+	return s.kindOf(t.Name)
+}
+
+// kindOf returns the kind of store that a topic's name stands for.
+func (s *Service) kindOf(topic string) (Kind, bool) {
+	for _, k := range s.cfg.Kinds {
+		if strings.HasPrefix(topic, reserved.Prefix+k.Name+".") {
+			return k, true
 		}
 	}
 	return Kind{}, false

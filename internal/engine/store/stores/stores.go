@@ -33,6 +33,8 @@ type Kind struct {
 	Name string
 	// Open opens or creates the local copy of a store.
 	Open func(Env) (Store, error)
+	// Removes reports whether a command only removes data, so that a full disk accepts it. It may be nil.
+	Removes func(command []byte) bool
 }
 
 // Env holds what a Store gets from its node.
@@ -49,6 +51,15 @@ type Env struct {
 	Standby func() time.Duration
 	// Fail stops the local copy like an error of Apply. It does not block.
 	Fail func(error)
+}
+
+// DiskFull reports whether this node's disk is known to be full.
+func (e *Env) DiskFull() bool {
+	if e.Meta == nil { // a store can be opened without a node
+		return false
+	}
+	self, _ := e.Meta.Member(e.Node)
+	return self.Liveness.Impairment == metastore.DiskFull
 }
 
 // A Store is the local copy of a state machine. Only Query, Run and the result of Snapshot
