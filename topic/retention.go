@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/engine/request"
 	"github.com/stelelog/stele/internal/engine/upkeep/retention"
 	"github.com/stelelog/stele/internal/engine/wire"
+	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/record"
@@ -68,6 +69,21 @@ func (r *replica) retention(s *PartitionStatus) {
 	if err := r.compaction.Load().failure(); err != nil {
 		s.RetentionWaits = "compaction: " + err.Error()
 	}
+}
+
+// mayRoll implements partition.Config.MayRoll.
+func (r *replica) mayRoll(bytes int64) bool {
+	if !r.Leads() {
+		return false
+	}
+
+	// The log of a state machine is trimmed at its snapshots, not by size. A topic that is being restored is a system
+	// topic, and a roll would raise the append times of the records that are loaded after it.
+	t, err := r.m.cfg.Meta.TopicByIncarnation(r.Incarnation)
+	if err != nil || reserved.HoldsMachine(&t) || t.IsSystem() {
+		return false
+	}
+	return bytes >= retention.SmallestSegment(t.Config.Retention.Bytes)
 }
 
 func (m *Manager) serveClock(context.Context, *replica, byte, []byte) ([]byte, error) {

@@ -35,6 +35,7 @@ type applier struct {
 	every int    // bytes after which the next one is due
 
 	start storage.LogStart // pending new start of the log, or zero
+	roll  earlyRoll
 
 	snapshot      []byte // not written yet
 	snapshotIndex storage.Index
@@ -153,6 +154,8 @@ func (p *Partition) Applied(storage.Index) {
 		a.err = p.begin(a.start)
 		a.start = storage.LogStart{}
 	}
+
+	p.rollIfDue()
 }
 
 // begin trims the log to start. The snapshot must have been written.
