@@ -135,14 +135,19 @@ func (m *Manager) syncReplica(ctx context.Context, a address) {
 //	1 delete    below the offset; returns it
 //	2 compact   up to the offset; returns 0 when done, else the offset to ask for again
 //	3 roll      starts a segment; with offset 1, only if erasure is due; returns 1 if it did
+//	4 kept      takes a size limit as the offset; returns the first offset that it would keep
+//	5 held      returns the first offset that is still needed, or ext.NoHold
 //
-// Records that are still needed give an ext.Refusal with code refusedHeld.
+// Records that are still needed give an ext.Refusal with code refusedHeld. Releases up to 0.13.0 refuse
+// operations 4 and 5 as malformed.
 type cleanupOp uint8
 
 const (
 	cleanupDelete  cleanupOp = 1
 	cleanupCompact cleanupOp = 2
 	cleanupRoll    cleanupOp = 3
+	cleanupKept    cleanupOp = 4
+	cleanupHeld    cleanupOp = 5
 
 	refusedHeld = 1
 )
@@ -175,7 +180,7 @@ func (m *Manager) requestCleanup(ctx context.Context, a address, op cleanupOp, a
 
 func (m *Manager) serveCleanup(ctx context.Context, r *replica, request []byte) ([]byte, error) {
 	valid := len(request) == 9 &&
-		cleanupOp(request[0]) >= cleanupDelete && cleanupOp(request[0]) <= cleanupRoll &&
+		cleanupOp(request[0]) >= cleanupDelete && cleanupOp(request[0]) <= cleanupHeld &&
 		wire.ReadOffset(request[1:]) >= 0
 	if !valid {
 		return nil, wire.Malformed("invalid cleanup request of %d bytes", len(request))
@@ -191,6 +196,12 @@ func (m *Manager) serveCleanup(ctx context.Context, r *replica, request []byte) 
 	case cleanupRoll:
 		rolled, err := m.serveRoll(ctx, r, wire.ReadOffset(request[1:]) == 1)
 		return wire.AppendOffset(nil, rolled), err
+	case cleanupKept:
+		kept, err := m.serveKept(r, int64(wire.ReadOffset(request[1:])))
+		return wire.AppendOffset(nil, kept), err
+	case cleanupHeld:
+		held, err := m.serveHeld(r)
+		return wire.AppendOffset(nil, held), err
 	}
 
 	o, err := r.offsets(ctx, true)

@@ -45,9 +45,9 @@ type host struct {
 	audit *observer.ObservedLogs
 }
 
-func newHost(t *testing.T, nodes int) *host {
+func newHost(t *testing.T, nodes int, configure ...func(*stele.Config)) *host {
 	core, audit := observer.New(zap.InfoLevel)
-	h := &host{feature.Start(t, nodes), http.NewServeMux(), audit}
+	h := &host{feature.Start(t, nodes, configure...), http.NewServeMux(), audit}
 	handler, err := admin.New(h.Node(0), admin.Config{Token: token, Logger: zap.New(core), Authenticate: func(r *http.Request) (admin.User, error) {
 		c, err := r.Cookie("user")
 		if err != nil {

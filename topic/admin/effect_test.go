@@ -88,7 +88,7 @@ func TestEffectOfRetention(t *testing.T) {
 		time.Sleep(time.Minute)
 		h.do("POST /topics/t/records d\n", bearer)
 		require.True(h, h.dryRun("PATCH /topics/t/settings?keep-age=2h", "old keep-age: 1h0m0s\n").Harmless)
-		h.dryRun("PATCH /topics/t/settings?keep-bytes=1", "estimated", "records deleted: 4\n")
+		h.dryRun("PATCH /topics/t/settings?keep-bytes=1", "whole segments", "records deleted: 0\n")
 		require.False(h, h.dryRun("PATCH /topics/t/settings?compact=true", "-compact=false").Harmless)
 		e := h.dryRun("PATCH /topics/t/settings?keep-age=30s", "records deleted: 3\n", "which has not consumed 3 of", "undo: stele configure -topic t -keep-age 1h0m0s"+here+"\n")
 		require.False(h, e.Harmless)
@@ -96,6 +96,53 @@ func TestEffectOfRetention(t *testing.T) {
 		status, _ := h.do("PATCH /dry-run/topics/t/settings?keep-age=1ms", bearer)
 		require.Equal(h, 400, status)
 	})
+}
+
+// The count is what the change then removes, whatever the segments and the holds are.
+func TestEffectCountsTheRecordsThatGo(t *testing.T) {
+	for _, c := range []struct {
+		name, change string
+		compact      bool
+		records      int
+		held         bool // by a queue that has finished ten of the records
+		some         bool // of the records go
+	}{
+		{name: "one segment", change: "keep-bytes=100KB", records: 30},
+		{name: "several segments", change: "keep-bytes=100KB", records: 300, some: true},
+		{name: "several segments with a queue", change: "keep-bytes=100KB", records: 300, held: true, some: true},
+		{name: "a compacted topic", change: "keep-bytes=100KB", compact: true, records: 500, some: true},
+		{name: "an age with a queue", change: "keep-age=1s", records: 30, held: true, some: true},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			virtual.Test(t, func(t *testing.T) {
+				h := newHost(t, 1, func(cfg *stele.Config) { cfg.SegmentBytes = 0 })
+				h.Create("t", stele.TopicConfig{Compact: c.compact})
+				for i := range c.records {
+					h.Write("t", 0, stele.Record{Key: fmt.Append(nil, i), Value: make([]byte, 20<<10)})
+				}
+				if c.held {
+					q, err := h.Node(0).CreateQueue(h.Ctx, "t", "q", stele.QueueConfig{})
+					require.NoError(h, err)
+					for range 10 {
+						jobs, err := q.Receive(h.Ctx, 1)
+						require.NoError(h, err)
+						require.NoError(h, q.Ack(h.Ctx, jobs...))
+					}
+				}
+				time.Sleep(10 * time.Second)
+
+				preview := h.dryRun("PATCH /topics/t/settings?" + c.change)
+				done := get[api.WithEffect](h, "PATCH /topics/t/settings?"+c.change).Effect
+				require.Equal(h, preview.Counts, done.Counts)
+				time.Sleep(30 * time.Second)
+
+				deleted := h.Replica("t").Start
+				require.EqualValues(h, deleted, done.Counts[0].N)
+				require.False(h, done.Counts[0].AtLeast)
+				require.Equal(h, c.some, deleted > 0)
+			})
+		})
+	}
 }
 
 func TestAuditLogHasOldValuesButNoKeys(t *testing.T) {

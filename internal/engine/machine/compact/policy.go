@@ -25,7 +25,7 @@ type Facts struct {
 	Young       storage.Offset        // number of offsets before End that are within MinLag
 	Wanted      storage.Offset        // offset up to which a caller has requested compaction
 	Erased      storage.Offset        // the log is known to have no record below it
-	Segments    []storage.SegmentInfo // of the log from entry Current.Begin on; see overBytes
+	Segments    []storage.SegmentInfo // of the log from entry Current.Begin on; see OverBytes
 	LogBytes    int64                 // size of the log from entry Current.Begin on
 	Now, Oldest int64                 // Unix ms; Oldest is the first record's append time if no pass has finished
 }
@@ -52,7 +52,7 @@ func (f *Facts) expiry() storage.Offset {
 	if !f.Active {
 		return 0
 	}
-	if to := min(f.overBytes(), f.Hold); to > f.Start {
+	if to := min(f.OverBytes(), f.Hold); to > f.Start {
 		return to
 	}
 
@@ -63,10 +63,10 @@ func (f *Facts) expiry() storage.Offset {
 	return 0
 }
 
-// overBytes returns the offset below which records lie in segments that exceed the RetainBytes
+// OverBytes returns the offset below which records lie in segments that exceed the RetainBytes
 // limit. Records that compaction has copied precede the others in offset order, whichever segment
 // they are in. The sizes of the segments must not include the copies of unfinished passes.
-func (f *Facts) overBytes() storage.Offset {
+func (f *Facts) OverBytes() storage.Offset {
 	n := len(f.Segments)
 	for kept := int64(0); n > 0 && kept < f.RetainBytes; kept += f.Segments[n].Bytes {
 		n--

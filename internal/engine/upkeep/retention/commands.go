@@ -2,6 +2,7 @@ package retention
 
 import (
 	"fmt"
+	"math"
 	"slices"
 
 	"github.com/stelelog/stele/storage"
@@ -45,6 +46,22 @@ func spentSegments(part Partition, segments []storage.SegmentInfo) int {
 type commandSize struct {
 	next  storage.Index
 	bytes int64
+}
+
+// FirstKept returns the first offset that a size limit of keep bytes would leave in the log now. It may read the
+// whole log of a partition with queues. It is safe for concurrent use.
+func FirstKept(part Partition, keep int64) (storage.Offset, error) {
+	segments, err := part.Replica().Group.Log().Segments()
+	if err != nil || len(segments) == 0 {
+		return 0, err
+	}
+
+	p := retentionPass{
+		sizes:   map[segmentKey]commandSize{},
+		scanned: math.MinInt64, // lifts scanPerPass, to get the result that the retainer reaches in several passes
+	}
+	n, _ := new(Retainer).overBytes(part, segments, keep, &p)
+	return segments[n].Offset, nil
 }
 
 // overBytes returns how many leading segments Retention.Bytes removes, and a reason if
