@@ -37,8 +37,7 @@ func fallenBehind(earlier, later leaderReports) map[replicaOn]bool {
 
 // mayCrossZones replaces mayRelieve for a node whose replicas have nowhere else to go.
 func (p *planner) mayCrossZones(pp *planPartition, from, to *planNode) bool {
-	// Only a node that is marked as full gives replicas and takes none.
-	leftBehind := !from.open && p.behind[replicaOn{pp.part.Group, from.id}]
+	leftBehind := from.markedFull() && p.behind[replicaOn{pp.part.Group, from.id}]
 	if !leftBehind || !to.hasRoom(pp) || !p.isFree(pp) {
 		return false
 	}

@@ -102,3 +102,28 @@ func TestAFollowerOfABusyPartitionHasNotFallenBehind(t *testing.T) {
 	require.Equal(t, map[replicaOn]bool{{7, 1}: true}, fallenBehind(earlier, later))
 	require.Empty(t, fallenBehind(nil, later))
 }
+
+func TestAReplicaIsStrandedOnlyIfNoNodeCanTakeIt(t *testing.T) {
+	for name, tc := range map[string]struct {
+		impairment metastore.Impairment // of node 3
+		spare      *move.Disk           // of node 4; nil if it has not reported
+		stranded   bool
+	}{
+		"no room":       {metastore.DiskFull, &move.Disk{Capacity: 100}, true},
+		"room":          {metastore.DiskFull, &move.Disk{Capacity: 1000}, false},
+		"yet to report": {metastore.DiskFull, nil, false},
+		"no full disk":  {0, &move.Disk{Capacity: 100}, false},
+	} {
+		topic := topicOf(3, placedOn(0, 1, 2, 3))
+		members := membersWith(metastore.Liveness{Disposable: true}, metastore.Liveness{}, metastore.Liveness{Impairment: tc.impairment}, metastore.Liveness{})
+		holder := &move.Disk{Capacity: 1000, Logs: map[raftlog.GroupID]int64{topic.Partitions[0].Group: 100}}
+		policy := planPolicy{balance: true, disks: map[raftlog.NodeID]*move.Disk{1: holder, 2: holder, 3: holder}}
+		if tc.spare != nil {
+			policy.disks[4] = tc.spare
+		}
+
+		p := newPlanner(members, []metastore.Topic{topic})
+		p.noteDisks(policy.disks)
+		require.Equal(t, tc.stranded, len(p.outlook(policy).Stranded) == 1, name)
+	}
+}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/internal/units"
+	"github.com/stelelog/stele/metastore"
 )
 
 // outlook describes what remains to do after run, for members that wait to be in sync and for the
@@ -16,6 +17,7 @@ func (p *planner) outlook(policy planPolicy) *status.Outlook {
 	o := &status.Outlook{}
 	if policy.balance && p.anyDisposable {
 		p.noteProtections(o)
+		p.noteStranded(o)
 	}
 	p.noteLackOfRoom(o)
 	return o
@@ -44,6 +46,22 @@ func (p *planner) noteProtections(o *status.Outlook) {
 		unlisted := func(n *planNode) bool { return n.delayed && !slices.Contains(o.Delayed, n.id) }
 		if _, to := p.protection(pp, unlisted); to != nil {
 			o.Delayed = append(o.Delayed, to.id)
+		}
+	}
+}
+
+// noteStranded records the partitions whose replica on a full disk can move only to a member that has yet to join.
+func (p *planner) noteStranded(o *status.Outlook) {
+	for i := range p.parts {
+		pp := &p.parts[i]
+		onFullDisk := slices.ContainsFunc(pp.places, func(a metastore.Assignment) bool { return p.byID[a.Node].markedFull() })
+		if !onFullDisk || pp.busy || pp.unmeasured {
+			continue
+		}
+
+		mayTakeIt := func(n *planNode) bool { return n.open && pp.on(n.id) < 0 && (n.unmeasured || n.hasRoom(pp)) }
+		if !slices.ContainsFunc(p.nodes, mayTakeIt) {
+			o.Stranded = append(o.Stranded, pp.part.Group)
 		}
 	}
 }

@@ -126,6 +126,9 @@ func (n *planNode) sizeOf(pp *planPartition) int64 {
 	return cmp.Or(n.disk.Logs[pp.part.Group], pp.bytes)
 }
 
+// markedFull reports whether n has said that its disk is full. Only such a node gives replicas and takes none.
+func (n *planNode) markedFull() bool { return n.gives && !n.open }
+
 func (n *planNode) pressure() pressure { return pressureOf(n.disk, n.bytes) }
 
 // pressureWith returns the pressure on n if it also had a replica of pp.
