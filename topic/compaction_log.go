@@ -53,7 +53,7 @@ func (m *Manager) compactedLeaders() (all []compact.Partition) {
 			// A partition being restored may end with offsets without records, which compaction
 			// cannot handle.
 			if _, err := r.activeTerm(); err == nil && !m.isStaged(r) {
-				all = append(all, compact.Partition{Log: l, Job: &l.job, Replica: &r.Replica})
+				all = append(all, compact.Partition{Log: l, Job: &l.job, Replica: &r.Replica, UseReserve: r.part.UseReserve})
 			}
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/stelelog/stele/internal/engine/machine/compact"
 	"github.com/stelelog/stele/internal/engine/wire"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/record"
 )
 
 func (s *State) Compaction() *compact.State {
@@ -62,6 +63,34 @@ func (s *State) Clean() storage.Offset { return max(s.Compaction().Current.Clean
 func (p *Partition) HasSurvivors() bool {
 	t := p.published.Load()
 	return t != nil && t.compacted != nil
+}
+
+// UseReserve sets whether a full disk accepts the entries of a compaction pass from this replica.
+func (p *Partition) UseReserve(use bool) { p.inReserve.Store(use) }
+
+// FreesSpace implements raftlog.GroupOptions.FreesSpace. Tombstones lead to the removal of records, and so do the
+// passes that UseReserve allows.
+func (p *Partition) FreesSpace(entry []byte) bool {
+	if batch.Of(entry).Feature() == ext.Compaction {
+		return p.inReserve.Load()
+	}
+	return p.Compacted() && onlyTombstones(entry)
+}
+
+// onlyTombstones reports whether an entry is a batch whose records all delete their keys.
+func onlyTombstones(entry []byte) bool {
+	b, _, err := batch.Read(entry)
+	if err != nil || b.Kind() != record.KindData {
+		return false
+	}
+
+	var records batch.Records
+	for records.Reset(b); records.Next(); {
+		if r := records.Keyed(); r.Key == nil || !r.Tombstone {
+			return false
+		}
+	}
+	return records.Err() == nil
 }
 
 // noteCompactionOutput stores the output of the last compaction pass in the timeline, where

@@ -32,6 +32,8 @@ type Job struct {
 
 	starting, erased storage.Offset // the partition's start before the running pass, and before the last finished one
 
+	size passSize // measured on a full disk
+
 	waitingFor   storage.Index // first entry of the pass that waits for followers
 	waitingSince time.Time
 	missing      storage.Index // entries that those followers lacked when they last advanced
@@ -43,6 +45,8 @@ type Partition struct {
 	Log
 	*Job
 	Replica *local.Replica
+	// UseReserve sets whether a full disk accepts the partition's passes.
+	UseReserve func(bool)
 }
 
 // A Worker compacts a node's partitions, one at a time.
@@ -81,7 +85,7 @@ func (w *Worker) compact(p Partition) (again time.Duration, err error) {
 			if f.Pending.Begin == 0 {
 				p.starting = f.Start
 			}
-			more, err = w.Limits.advance(w.Env.Life, p, &f)
+			more, err = w.advance(p, &f)
 		}
 		if err != nil {
 			return 0, err
