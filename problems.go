@@ -184,7 +184,7 @@ func (n *Node) findProblems(logBytes int64) (all []problem.Problem) {
 	}
 
 	if space := n.disk.Space(); space != nil {
-		all = status.DiskProblems(self, *space, logBytes)
+		all = status.DiskProblems(self, *space, logBytes, p.topics.Internals().LargestData)
 	}
 	if stalls := p.host.ReplicationStalls(); len(stalls) > 0 {
 		all = append(all, status.StallProblems(stalls, p.meta.Members(), p.meta.Topics())...)

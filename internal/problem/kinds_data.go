@@ -5,17 +5,18 @@ import "time"
 // Problems with disk space and cleanup.
 var (
 	DiskLow = &Kind{
-		Code:   "disk_low",
-		After:  time.Minute,
-		Title:  "Node {node} is running out of disk space",
-		Advice: "Free or add disk space, add a node in the same zone, or remove records with `stele configure`, `trim` or `delete`.",
+		Code:  "disk_low",
+		After: time.Minute,
+		Title: "Node {node} is running out of disk space",
+		Advice: "Free or add disk space, add a node in the same zone, or remove data. The detail names what takes the most space, " +
+			"and the commands that remove it. A size limit frees only whole segments, so check it with `-dry-run`.",
 	}
 	DiskFull = &Kind{
 		Code:     "disk_full",
 		Critical: true,
 		Title:    "The disk of node {node} is full, so the node rejects writes",
 		Advice: DiskLow.Advice +
-			" Trimming and retention do not free a follower that has already fallen behind on a full disk, " +
+			" Writes resume within a minute. Trimming and retention do not free a follower that has already fallen behind on a full disk, " +
 			"but more space or a new node does. If trims and moves of a partition time out, " +
 			"stop the node that leads the partition, wait until another leader is elected, and restart the node with its disk.",
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/engine/local"
 	"github.com/stelelog/stele/internal/engine/wire"
 	"github.com/stelelog/stele/storage"
 )
@@ -63,6 +64,9 @@ func decodeDisk(b []byte) (*Disk, error) {
 	return disk, d.End()
 }
 
+// DiskBytes returns the size of a replica's log, and of the store's database that moves with it.
+func (mv *Mover) DiskBytes(r *local.Replica) int64 { return r.LogBytes() + mv.storeBytes(r) }
+
 // LocalDisk returns the body of the response to MethodDisk, which is empty if the free space is
 // unknown. It is safe for concurrent use.
 func (mv *Mover) LocalDisk() []byte {
@@ -80,7 +84,7 @@ func (mv *Mover) LocalDisk() []byte {
 		Logs:     map[storage.GroupID]int64{},
 	}
 	for _, r := range mv.Env.Replicas.All() {
-		bytes := r.LogBytes() + mv.storeBytes(r)
+		bytes := mv.DiskBytes(r)
 		switch place := r.Where(); {
 		case place.Target.Adds() && place.Target.Add.Replica == r.ID:
 			d.Capacity += bytes + max(r.Copied.Load()-r.LogBytes(), 0)

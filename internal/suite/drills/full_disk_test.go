@@ -1,0 +1,103 @@
+//go:build integration
+
+package drills
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/virtual"
+	"github.com/stelelog/stele/topic/kv"
+)
+
+// The operator knows only what stele health prints, and chooses the values in capitals.
+func TestTheAdviceEndsAFullDisk(t *testing.T) {
+	longtest.SkipSlow(t)
+	startShell(t)
+	choose := strings.NewReplacer("SIZE", "100KB", "AGE", "1s", "PREFIX", "old/")
+
+	for _, c := range []struct {
+		name    string
+		fill    func(*feature.Fixture)
+		command string
+		choice  int // among the printed commands of that name
+	}{
+		{"a size limit", fillWithRecords, "configure", 0},
+		{"an age limit", fillWithRecords, "configure", 1},
+		{"a deletion", fillWithRecords, "delete", 0},
+		{"a deleted topic", fillWithDeletedTopic, "delete", 0},
+		{"a store", fillWithKeys, "kv delete", 0},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			virtual.Test(t, func(t *testing.T) {
+				f := startWithSmallDisk(t)
+				f.Create("small", stele.TopicConfig{})
+				c.fill(f)
+
+				node := f.Current()
+				mustRun(t, node, choose.Replace(printed(t, node, "disk_full", c.command)[c.choice]))
+				f.Allow(time.Minute)
+				f.Until("the disk has space", func() bool { return !node.Status().Disk.Full })
+				f.Write("small", 0, feature.Words("a")...)
+				require.NotContains(t, runCommand(t, node, "health").stdout, "disk_full")
+			})
+		})
+	}
+}
+
+// startWithSmallDisk starts a node with the default size of segments, and room for 24 MiB.
+func startWithSmallDisk(t *testing.T) *feature.Fixture {
+	const reserve = 16 << 20
+	c := startSimulated(t, 1, func(cfg *stele.Config) {
+		cfg.SegmentBytes = 0
+		cfg.JournalBytes = 512 << 10
+		cfg.DiskReserve = reserve
+	})
+	c.Fill(0, 24<<20+reserve-c.Node(0).Status().Disk.Ballast)
+	return feature.On(t, c.Node(0))
+}
+
+// fillWith writes until the disk stays full.
+func fillWith(f *feature.Fixture, write func(i int, value []byte) error) {
+	random := rand.NewChaCha8([32]byte{})
+	for i, refusals := 0, 0; refusals < 5; i++ {
+		value := make([]byte, 128<<10)
+		_, _ = random.Read(value)
+
+		refusals++
+		if write(i, value) == nil {
+			refusals = 0
+		}
+		virtual.Sleep(20 * time.Millisecond)
+	}
+}
+
+func fillWithRecords(f *feature.Fixture) {
+	f.Create("t", stele.TopicConfig{Partitions: 2})
+	p, err := f.Current().NewProducer(stele.ProducerConfig{})
+	require.NoError(f, err)
+	fillWith(f, func(i int, value []byte) error {
+		return feature.ErrOf(p.ProduceTo(f.Within(3*time.Second), "t", uint32(i%2), stele.Record{Value: value}))
+	})
+}
+
+func fillWithDeletedTopic(f *feature.Fixture) {
+	fillWithRecords(f)
+	require.NoError(f, f.Current().DeleteTopic(f.Ctx, "t", stele.WithGrace(time.Hour)))
+}
+
+func fillWithKeys(f *feature.Fixture) {
+	store, err := kv.Open(f.Ctx, f.Current(), "cache", kv.Config{})
+	require.NoError(f, err)
+	fillWith(f, func(i int, value []byte) error {
+		return feature.ErrOf(store.Put(f.Within(3*time.Second), fmt.Sprint("old/", i), value))
+	})
+}
