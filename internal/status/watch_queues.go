@@ -37,6 +37,7 @@ func (s *queueSum) add(q Queue, partition uint32, leader string) {
 	s.DeadLettered += q.DeadLettered
 	s.LastLease += q.LastLease
 	s.Retries += q.Retries
+	s.Postponed += q.Postponed
 	s.Failures += q.Failures
 	s.Timeouts += q.Timeouts
 	s.Error = cmp.Or(s.Error, q.Error)
@@ -102,7 +103,7 @@ func (h *History) followQueue(q Queue, now time.Time) {
 func (p *pass) judgeQueue(s problem.Subject, q *queueSum, facts problem.Progress) {
 	absent := problem.Rule{Absent: problem.JobsWaiting}
 	failing := problem.Rule{Hung: problem.JobsTimingOut, Failing: problem.JobsFailing, Failures: leastFailures}
-	if q.Retries == 0 {
+	if q.Retries == 0 && q.Postponed == 0 {
 		failing.Lapse = problem.JobsFailing.After // the failed jobs are gone, and no more may come
 	}
 	if _, ok := recurring.JobOfQueue(s.Topic, s.Queue); ok {

@@ -278,6 +278,7 @@ func queueCalls(ctx context.Context, n *stele.Node) []call {
 		{"Queue.DiscardIf", redrives, func() error { return errOf(q.DiscardIf(ctx, letter(3))) }},
 		{"Queue.Redrive", redrives, func() error { return errOf(q.Redrive(ctx)) }},
 		{"Queue.Cancel", "alter queue:in/q", func() error { return errOf(q.Cancel(ctx, 0, held[1].Offset)) }},
+		{"Queue.RetryNow", "alter queue:in/q", func() error { return errOf(q.RetryNow(ctx, nil)) }},
 		{"Queue.Pause", "alter queue:in/q", func() error { return q.Pause(ctx) }},
 		{"Queue.Resume", "alter queue:in/q", func() error { return q.Resume(ctx) }},
 		{"Queue.SetConfig", "alter queue:in/q, " + letters, func() error { return q.SetConfig(ctx, stele.QueueConfig{DeadLetter: "dead"}) }},

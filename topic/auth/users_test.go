@@ -234,7 +234,7 @@ var users = map[string]func(*world){
 			try(w.n.SeekGroup(w.Ctx, "billing", "orders", stele.FromTime(time.Now().Add(-time.Hour))))
 		})
 	},
-	"Pauses or replays a queue, or cancels its jobs": func(w *world) {
+	"Pauses or replays a queue, or cancels or retries its jobs": func(w *world) {
 		w.sender()
 		q, next := get(w.n.OpenQueue(w.Ctx, "emails", "sender")), stele.Offset(0)
 		w.repeatedly(func() {

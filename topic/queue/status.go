@@ -20,7 +20,7 @@ type Status struct {
 	Leased    int64         // held by workers
 	Delayed   int64         // waiting after a Nack or Snooze
 	Failed    int64         // waiting to be copied to the dead-letter topic
-	OldestAge time.Duration // since the oldest record that the queue holds in the topic was appended
+	OldestAge time.Duration // since the oldest unsettled record was appended, even if it is postponed to disk
 
 	// Totals since the queue was created.
 	Acked        int64
@@ -48,8 +48,9 @@ type Job struct {
 	Offset       storage.Offset
 	Attempts     int       // deliveries so far, except snoozed ones
 	Until        time.Time // the end of its lease or delay, approximately; zero without one
-	// Error is the last error of the job's handler, if it is known. It is stored only for JobFailed.
-	// Otherwise the partition's leader knows it until it changes, or has seen thousands of later failures.
+	// Error is the first 512 bytes of the last error of the job's handler, or else says that its lease has
+	// expired. From cluster version 12, it is stored with the job. A partition stores up to 3 MiB of errors
+	// for the jobs that are not postponed to disk.
 	Error string
 }
 
@@ -60,7 +61,7 @@ type Job struct {
 //	stele-topic, stele-partition, stele-offset, stele-queue  where the job came from
 //	stele-attempts  the number of deliveries
 //	stele-reason    rejected or exhausted
-//	stele-error     the first 512 bytes of the last attempt's error, if there was one
+//	stele-error     the first 512 bytes of the last attempt's error, or that its lease expired
 type DeadLetter struct {
 	topic.Record                // without the headers that the queue added
 	Offset       storage.Offset // in partition 0 of the dead-letter topic
@@ -70,7 +71,7 @@ type DeadLetter struct {
 	Time     time.Time
 	Attempts int
 	Rejected bool   // by a worker; otherwise its attempts were exhausted
-	Error    string // of the last attempt, if the worker gave one
+	Error    string // of the last attempt, if the worker gave one or its lease expired
 	// Redriven reports that the letter no longer waits: it was sent back, unless Discarded is set too.
 	Redriven bool
 	// Discarded reports that it was given up. Each partition remembers this for its last 1,024 runs of letters.

@@ -64,6 +64,11 @@ var decoders = sync.Pool{New: func() any { return new(topic.BatchRecords) }}
 
 // readChunk returns a chunk that starts at from and has about limit bytes at most.
 func (s *server) readChunk(from storage.Offset, limit int) (*chunk, error) {
+	return s.readChunkAndTimes(from, limit, nil)
+}
+
+// readChunkAndTimes is readChunk. Unless appended is nil, it adds each record's append time to that, in Unix ms.
+func (s *server) readChunkAndTimes(from storage.Offset, limit int, appended *[]int64) (*chunk, error) {
 	data, err := s.leader.Fetch(from, min(limit, fetchBytes))
 	c := &chunk{base: from, data: make([]byte, 0, min(limit, len(data)+len(data)/8)), bounds: []uint32{0}}
 	it := decoders.Get().(*topic.BatchRecords)
@@ -83,6 +88,9 @@ func (s *server) readChunk(from storage.Offset, limit int) (*chunk, error) {
 			r := it.Record()
 			if full = len(c.data) > 0 && len(c.data)+4*len(c.bounds)+r.Size()+32 > limit; !full {
 				c.add(it.Offset(), r)
+			}
+			if !full && appended != nil {
+				*appended = append(*appended, b.Stamp())
 			}
 		}
 		err = it.Err()

@@ -43,7 +43,7 @@ func (s *Service) Classify(ctx context.Context, n *permit.Needs, p ext.Partition
 		for _, def := range op.Definitions {
 			classifySettings(n, p, name, def.Settings)
 		}
-	case queuestate.Cancel:
+	case queuestate.Cancel, queuestate.RetryAll, queuestate.Retry:
 		s.need(ctx, n, auth.Alter, p, op.Queue)
 	case queuestate.Replay, queuestate.Pause, queuestate.Unpause:
 		requireHome(n, p)

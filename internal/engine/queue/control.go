@@ -7,8 +7,6 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele/internal/engine/machine/queuestate"
-	"github.com/stelelog/stele/internal/engine/store/postponed"
-	"github.com/stelelog/stele/internal/engine/store/stores"
 	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/storage"
 )
@@ -84,22 +82,22 @@ func (s *server) cancel(ctx context.Context, op queuestate.Op) ([]byte, error) {
 		return []byte{queuestate.Valid}, nil
 	}
 
-	search := postponed.Search{Partition: s.leader.Partition().Index, Offsets: []storage.Offset{op.Items[0].Offset}}
+	var shelf shelfView
 	err := s.viewQueue(op.Queue, func(q *queuestate.Queue, _, _ storage.Offset) {
 		if q.MayBeOnDisk(op.Items[0].Offset) {
-			search.Shelf = q.Shelf
+			shelf = shelfOf(q)
 		}
 	})
 
 	// The job's place on disk comes from the search below, never from the caller.
 	op.Wait = 0
 	op.Token = queuestate.Token{}
-	if err == nil && search.Shelf.ID != 0 {
+	if err == nil && shelf.ID != 0 {
 		var at queuestate.Slot
-		if at, err = s.findOnShelf(ctx, search); err == nil && at.Due == 0 {
+		if at, err = s.findOnShelf(ctx, shelf, []storage.Offset{op.Items[0].Offset}); err == nil && at.Due == 0 {
 			return []byte{queuestate.Gone}, nil
 		}
-		op.Token.Sequence = search.Shelf.ID
+		op.Token.Sequence = shelf.ID
 		op.Wait = at.Due
 	}
 	if err != nil {
@@ -115,23 +113,24 @@ func (s *server) recheck(ctx context.Context, op queuestate.Op) ([]byte, error) 
 		return nil, err
 	}
 
-	search := postponed.Search{Partition: s.leader.Partition().Index}
+	var shelf shelfView
+	var offsets []storage.Offset
 	waiting := map[storage.Offset]bool{}
 	err := s.viewQueue(op.Queue, func(q *queuestate.Queue, _, _ storage.Offset) {
+		shelf = shelfOf(q)
 		for _, item := range op.Items {
 			waiting[item.Offset] = q.Has(item.Offset)
 			if q.MayBeOnDisk(item.Offset) {
-				search.Shelf = q.Shelf
-				search.Offsets = append(search.Offsets, item.Offset)
+				offsets = append(offsets, item.Offset)
 			}
 		}
 	})
 
-	slices.Sort(search.Offsets)
-	for more := len(search.Offsets) > 0; more && err == nil; {
-		search.Shelf.Cursor, err = s.findOnShelf(ctx, search)
-		if more = search.Shelf.Cursor.Due != 0; more {
-			waiting[search.Shelf.Cursor.Offset] = true
+	slices.Sort(offsets)
+	for more := len(offsets) > 0; more && err == nil; {
+		shelf.Cursor, err = s.findOnShelf(ctx, shelf, offsets)
+		if more = shelf.Cursor.Due != 0; more {
+			waiting[shelf.Cursor.Offset] = true
 		}
 	}
 	if err != nil {
@@ -145,23 +144,4 @@ func (s *server) recheck(ctx context.Context, op queuestate.Op) ([]byte, error) 
 		}
 	}
 	return verdicts, nil
-}
-
-// findOnShelf returns the slot of the first task on disk that matches, or zero if none does.
-func (s *server) findOnShelf(ctx context.Context, search postponed.Search) (queuestate.Slot, error) {
-	p := parker{server: s}
-	if err := p.open(ctx); err != nil {
-		return queuestate.Slot{}, err
-	}
-	for {
-		response, err := p.store.Query(ctx, stores.Read{Request: search.Encode()})
-		if err != nil {
-			return queuestate.Slot{}, err
-		}
-		found, at, err := postponed.ReadFound(response)
-		if err != nil || found || at == (queuestate.Slot{}) {
-			return at, err
-		}
-		search.Shelf.Cursor = at
-	}
 }

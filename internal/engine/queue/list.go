@@ -1,6 +1,7 @@
 package queue
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"iter"
@@ -12,8 +13,6 @@ import (
 	"github.com/stelelog/stele/internal/engine/access"
 	"github.com/stelelog/stele/internal/engine/deliver/flat"
 	"github.com/stelelog/stele/internal/engine/machine/queuestate"
-	"github.com/stelelog/stele/internal/engine/store/postponed"
-	"github.com/stelelog/stele/internal/engine/store/stores"
 	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/storage"
 )
@@ -160,8 +159,9 @@ type jobView struct {
 	name    string
 	start   storage.Offset // of the log
 	origin  time.Time      // when the state's clock was 0
-	entries []queuestate.Entry
-	shelf   queuestate.Shelf
+	entries []queuestate.Task
+	shelf   shelfView
+	now     queuestate.Millis // on the state's clock
 	parking []queuestate.Task // these may already be on disk too
 
 	canceled []storage.Offset // sorted; these may still be on disk
@@ -185,7 +185,7 @@ func (s *server) listJobs(ctx context.Context, stage queuestate.Stage, op queues
 			name:    q.Name,
 			start:   start,
 			entries: q.List(stage, from.Offset, start, end, pageJobs),
-			shelf:   q.Shelf,
+			shelf:   shelfOf(q),
 			parking: q.Parking(),
 		}
 		if stage == queuestate.StageDelayed {
@@ -194,6 +194,7 @@ func (s *server) listJobs(ctx context.Context, stage queuestate.Stage, op queues
 	})
 
 	s.view(func(st *queuestate.State) {
+		v.now = st.Now
 		v.origin = time.UnixMilli(int64(st.Wall))
 		if st.Wall == 0 {
 			v.origin = s.env.Clock.Now()
@@ -202,8 +203,11 @@ func (s *server) listJobs(ctx context.Context, stage queuestate.Stage, op queues
 	})
 
 	onDisk := stage == queuestate.StageDelayed && (from.Due != 0 || len(v.entries) == 0)
-	if err == nil && onDisk {
-		v.entries, err = s.readShelf(ctx, v.shelf, from)
+	if onDisk {
+		v.entries = nil
+	}
+	if err == nil && onDisk && v.shelf.Count > 0 {
+		v.entries, err = s.readShelf(ctx, v.shelf.Shelf, from, pageJobs, pageBytes)
 	}
 	if err != nil {
 		return nil, err
@@ -215,38 +219,6 @@ func (s *server) listJobs(ctx context.Context, stage queuestate.Stage, op queues
 	diskFollows := stage == queuestate.StageDelayed && v.shelf.Count > 0
 	page.more = page.more || len(v.entries) == pageJobs || (diskFollows && len(v.entries) > 0)
 	return page.encode(), err
-}
-
-// readShelf returns a page of the delayed records on disk that follow a slot.
-func (s *server) readShelf(ctx context.Context, shelf queuestate.Shelf, after queuestate.Slot) (entries []queuestate.Entry, _ error) {
-	if shelf.Count == 0 {
-		return nil, nil
-	}
-	if after.Compare(shelf.Cursor) > 0 {
-		shelf.Cursor = after
-	}
-
-	p := parker{server: s}
-	if err := p.open(ctx); err != nil {
-		return nil, err
-	}
-	query := postponed.Query{
-		Partition: s.leader.Partition().Index,
-		Shelf:     shelf,
-		Now:       1 << 52, // so that all tasks count as due
-		Tasks:     pageJobs,
-		Bytes:     pageBytes,
-	}
-	response, err := p.store.Query(ctx, stores.Read{Request: query.Encode()})
-	if err != nil {
-		return nil, err
-	}
-
-	tasks, _, err := postponed.ReadResponse(response)
-	for _, t := range tasks {
-		entries = append(entries, queuestate.Entry{Task: t})
-	}
-	return entries, err
 }
 
 // buildJobPage adds their records to v's entries. It sets page.more if some of those do not fit.
@@ -264,6 +236,10 @@ func (s *server) buildJobPage(v jobView, onDisk, preview bool) (page jobPage, er
 		page.next = queuestate.Slot{Offset: e.Offset + 1}
 		if onDisk {
 			page.next = e.Slot
+			if v.shelf.obsolete(e.Slot) {
+				continue
+			}
+			e.Due = v.shelf.StateTime(e.Due)
 		}
 
 		job := Job{Offset: e.Offset, Attempts: int(e.Attempts), Error: e.Cause}
@@ -272,7 +248,9 @@ func (s *server) buildJobPage(v jobView, onDisk, preview bool) (page jobPage, er
 		case canceled, onDisk && slices.ContainsFunc(v.parking, func(t queuestate.Task) bool { return t.Offset == e.Offset }):
 			continue
 		case e.Body != "":
-			job.Record = flat.Read(newDecoder([]byte(e.Body)))
+			b := decodeBody(e.Body)
+			job.Record = flat.Read(newDecoder(b.record))
+			job.Error = cmp.Or(job.Error, b.cause)
 		case e.Offset >= v.start:
 			if read.record(e.Offset) == nil {
 				if read, err = s.readChunk(e.Offset, 64<<10); err != nil {
@@ -289,7 +267,7 @@ func (s *server) buildJobPage(v jobView, onDisk, preview bool) (page jobPage, er
 			job.Error = s.lastErrors.get(s.failedJob(v.id, e.Offset))
 		}
 		if e.Due != 0 {
-			job.Until = v.origin.Add(duration(e.Due))
+			job.Until = v.origin.Add(duration(max(e.Due, v.now)))
 		}
 
 		size += job.Size()

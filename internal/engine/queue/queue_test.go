@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/engine/machine/queuestate"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testmain"
@@ -141,7 +142,8 @@ func TestLeaseLifecycle(t *testing.T) {
 
 		require.Equal(f, 3, f.receive(1)[0].Attempt)
 		require.EqualValues(f, 1, f.drained().DeadLettered)
-		require.Equal(f, "[{h v} {stele-topic tasks} {stele-queue q} {stele-partition 0} {stele-offset 0} {stele-attempts 3} {stele-reason exhausted}]",
+		require.Equal(f, "[{h v} {stele-topic tasks} {stele-queue q} {stele-partition 0} {stele-offset 0} {stele-attempts 3} {stele-reason exhausted} "+
+			"{stele-error "+queuestate.LapseCause+"}]",
 			fmt.Sprintf("%s", f.deadLetters()[0].Headers))
 	})
 }

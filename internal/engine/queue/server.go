@@ -2,6 +2,7 @@ package queue
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -13,8 +14,9 @@ import (
 	"github.com/stelelog/stele/internal/engine/machine/queuestate"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/once"
+	"github.com/stelelog/stele/internal/since"
+	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic"
 )
 
 // pollTime bounds a long poll, and the interval at which an idle server looks for
@@ -32,6 +34,7 @@ type server struct {
 	recount  chan struct{} // holds a token after settings have changed
 	outcomes outcomes
 	paired   pairedLeases
+	oldest   oldestJobs
 
 	failed    notify.Signal // there are dead letters to relay
 	postponed notify.Signal // the parker may have work
@@ -73,6 +76,14 @@ func (s *server) commandFormat() queuestate.Format {
 	return f
 }
 
+// newestFormat returns V4 if all members have it, and otherwise the usual format.
+func (s *Service) newestFormat() queuestate.Format {
+	if s.env.Meta.ClusterVersion() >= since.StuckJobs {
+		return queuestate.V4
+	}
+	return usualFormat
+}
+
 func (s *server) Handle(ctx context.Context, body []byte) (response []byte, err error) {
 	format, limit, op, err := decodeRequest(body)
 	if err != nil {
@@ -81,6 +92,13 @@ func (s *server) Handle(ctx context.Context, body []byte) (response []byte, err 
 	if op.Ticket == once.Probe() {
 		s.view(func(st *queuestate.State) { response = ext.ProbeResponse(&st.History) })
 		return response, nil
+	}
+
+	// An older replica could not apply the command. The sender may know of the cluster version before this node does.
+	if formatFor(&request{format: format, op: op}, usualFormat) >= queuestate.V4 {
+		if err := s.env.Meta.Require(since.StuckJobs); err != nil {
+			return nil, raftlog.Retry(errors.New(err.Error()))
+		}
 	}
 
 	switch op.Kind {
@@ -92,7 +110,7 @@ func (s *server) Handle(ctx context.Context, body []byte) (response []byte, err 
 				return nil, err
 			}
 		}
-		return s.status(format, op.Queue, limit == backlogStatus)
+		return s.status(ctx, format, op.Queue, limit == backlogStatus)
 	case kindJobs:
 		return s.listJobs(ctx, queuestate.Stage(limit), op)
 	case queuestate.Cancel:
@@ -100,6 +118,8 @@ func (s *server) Handle(ctx context.Context, body []byte) (response []byte, err 
 			return nil, err
 		}
 		return response, s.awaitCanceled(ctx, op.Queue, op.Items[0].Offset)
+	case queuestate.Retry:
+		return s.retry(ctx, op)
 	case queuestate.Update:
 		return s.update(ctx, &request{format: format, limit: limit, op: op})
 	case kindLetters:
@@ -150,8 +170,9 @@ func (s *server) available(id queuestate.Token) (n int, err error) {
 	return n, err
 }
 
-func (s *server) status(format queuestate.Format, id queuestate.Token, withOldest bool) (response []byte, err error) {
-	oldest := topic.NoOffset
+func (s *server) status(ctx context.Context, format queuestate.Format, id queuestate.Token, withOldest bool) (response []byte, err error) {
+	var oldest oldestInState
+	var onDisk bool
 	var more []byte
 	err = s.viewQueue(id, func(q *queuestate.Queue, start, end storage.Offset) {
 		c := q.Counts(end)
@@ -167,17 +188,25 @@ func (s *server) status(format queuestate.Format, id queuestate.Token, withOldes
 			more = codec.AppendUvarints(more, uint64(min(max(q.Oldest(), start), end)))
 		}
 		oldest = oldestOf(q, start, end)
+		onDisk = q.OnDisk() > 0
 	})
+	if err != nil {
+		return nil, err
+	}
+
+	stamp, err := s.appendTimeOf(oldest)
+	if err != nil {
+		return nil, err
+	}
+	if onDisk && format >= queuestate.V3 { // only Queue.Status asks in that format, and needs the age
+		stamp = earlier(stamp, s.refreshOldest(ctx, id, oldestPatience))
+	}
 
 	var age int64
-	if oldest != topic.NoOffset {
-		stamp, err := s.appendTime(oldest)
-		if err != nil {
-			return nil, err
-		}
+	if stamp != 0 {
 		age = max(s.env.Time.Now().UnixMilli()-stamp, 0)
 	}
-	return append(codec.AppendUvarints(response, uint64(age)), more...), err
+	return append(codec.AppendUvarints(response, uint64(age)), more...), nil
 }
 
 func (s *server) topicName() string {

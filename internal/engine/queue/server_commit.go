@@ -8,6 +8,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/engine/clustertime"
 	"github.com/stelelog/stele/internal/engine/machine/queuestate"
 	"github.com/stelelog/stele/raftlog"
@@ -32,7 +33,7 @@ const (
 // A request is an operation that waits for a command.
 type request struct {
 	ctx     context.Context
-	format  queuestate.Format // of the response, and the least of the command
+	format  queuestate.Format // of the response; see also formatFor
 	limit   int
 	ahead   int // records to lease in addition to limit; see ahead.go
 	op      queuestate.Op
@@ -91,7 +92,10 @@ func (s *server) answer(ctx context.Context, r *request) ([]byte, error) {
 			available = q.Available(s.incoming.leasableEnd(q, end))
 			r.timing.Visibility = min(r.timing.Visibility, q.Visibility)
 		})
-		return r.timing.append(appendMessages(result.Verdicts, available, r.chosen, r.records, result), r.format), nil
+		response := r.timing.append(appendMessages(result.Verdicts, available, r.chosen, r.records, result), r.format)
+		return appendCautions(response, result, r.format), nil
+	case r.op.Kind == queuestate.RetryAll, r.op.Kind == queuestate.Retry:
+		return codec.AppendUvarints(nil, result.Retried), nil
 	case r.op.Kind == queuestate.Create:
 		return result.Token.Append(nil), nil
 	}
@@ -302,10 +306,12 @@ func (c *committer) choose(r *request) error {
 		}
 
 		item := queuestate.Item{Offset: next.Offset}
-		record := []byte(next.Body)
+		var record []byte
 		if !next.Retry && next.Offset >= committed {
 			r.incoming++
-		} else if next.Body == "" {
+		} else if next.Body != "" {
+			record = decodeBody(next.Body).record
+		} else {
 			if (*held).record(next.Offset) == nil {
 				if *held, err = c.cache.get(c.server, cursor{def.Channel, next.Retry}, next.Offset); err != nil {
 					break
@@ -355,6 +361,17 @@ func (c *committer) choose(r *request) error {
 	return nil
 }
 
+// formatFor returns the least format of a command that has r. newest is the result of newestFormat.
+func formatFor(r *request, newest queuestate.Format) queuestate.Format {
+	switch kind := r.op.Kind; {
+	case kind == queuestate.Lease, kind == queuestate.Ack: // their format only selects the response
+		return usualFormat
+	case kind == queuestate.Park, kind == queuestate.Nack && r.op.Cause != "":
+		return max(r.format, newest)
+	}
+	return r.format
+}
+
 // commit proposes batch as one command, and answers each of its requests.
 func (c *committer) commit(ctx context.Context, batch []*request) error {
 	c.env.Time.EndRest(ctx) // the command may create the node's first queue
@@ -368,8 +385,17 @@ func (c *committer) commit(ctx context.Context, batch []*request) error {
 	}
 	command.Start, _, _ = c.leader.Bounds() // zero bounds remove nothing
 
+	newest := c.newestFormat()
+	if command.Format < newest {
+		c.view(func(st *queuestate.State) {
+			if st.HasLapse(command.Now) {
+				command.Format = newest
+			}
+		})
+	}
+
 	for _, r := range batch {
-		command.Format = max(command.Format, r.format)
+		command.Format = max(command.Format, formatFor(r, newest))
 		if r.op.Kind.NeedsRecount() {
 			command.Ops = append(command.Ops, queuestate.Op{Kind: queuestate.Recount})
 		}
@@ -377,7 +403,11 @@ func (c *committer) commit(ctx context.Context, batch []*request) error {
 			command.Ops = append(command.Ops, c.delayForParking(r.op))
 		}
 		if len(r.chosen) > 0 {
-			command.Ops = append(command.Ops, queuestate.Op{Kind: queuestate.Lease, Queue: r.op.Queue, Items: r.chosen})
+			lease := queuestate.Op{Kind: queuestate.Lease, Queue: r.op.Queue, Items: r.chosen}
+			if r.format >= queuestate.V4 {
+				lease.Wait = queuestate.Cautious
+			}
+			command.Ops = append(command.Ops, lease)
 		}
 	}
 

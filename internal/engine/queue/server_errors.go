@@ -12,8 +12,8 @@ import (
 // many, each of up to queuestate.MaxCause bytes.
 const keptErrors = 4096
 
-// lastErrors remembers why jobs are retried. Workers send that to the partition's leader, and the
-// state keeps it only for dead letters. It is safe for concurrent use.
+// lastErrors remembers why jobs are retried. It stands in for the state before cluster version 12,
+// and when that has no room for more errors. It is safe for concurrent use.
 type lastErrors struct {
 	mu           sync.Mutex
 	newer, older map[failedJob]string

@@ -2,6 +2,7 @@ package queue
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -106,8 +107,10 @@ func planParking(st *queuestate.State, q *queuestate.Queue, notes *parkNotes, un
 	if q.Shelf.Due(st.Now) {
 		var tasks, bytes int
 		if tasks, bytes, manyReturned = st.Capacity(q); ready <= maxReturned/2 && tasks > 0 {
-			plan.query = postponed.Query{Shelf: q.Shelf, Now: st.Now, Tasks: min(tasks, maxReturned-ready), Bytes: bytes}
+			plan.query = postponed.Query{Shelf: q.Shelf, Now: st.Now + q.Shelf.Ahead, Tasks: min(tasks, maxReturned-ready), Bytes: bytes}
 		}
+	} else if len(q.Recalled()) > 0 { // jobs that were retried early and failed again must make room for the next
+		_, _, manyReturned = st.Capacity(q)
 	}
 
 	if unpin > 0 {
@@ -218,7 +221,7 @@ func (p *parker) park(ctx context.Context, plan parkPlan) (bool, error) {
 		return true, p.flush(ctx, plan.queue, false)
 	}
 
-	tasks, err := p.readBodies(plan.delayed, p.env.Admit.Limit.Quarter(parkBytes), p.queues[plan.queue].tooLarge)
+	tasks, err := p.readBodies(plan.delayed, p.newestFormat(), p.env.Admit.Limit.Quarter(parkBytes), p.queues[plan.queue].tooLarge)
 	if err != nil || len(tasks) == 0 {
 		return false, err
 	}
@@ -238,15 +241,17 @@ func (p *parker) park(ctx context.Context, plan parkPlan) (bool, error) {
 // until a write succeeds: a record that is both delayed and stored would be delivered twice.
 func (p *parker) flush(ctx context.Context, queue queuestate.Token, first bool) error {
 	var (
-		tasks []queuestate.Task
-		shelf queuestate.Shelf
-		parks uint64
+		tasks  []queuestate.Task
+		shelf  queuestate.Shelf
+		parks  uint64
+		format queuestate.Format
 	)
 	p.view(func(st *queuestate.State) {
 		if q, err := st.Queue(queue); err == nil {
 			tasks = q.Parking()
 			shelf = q.Shelf
 			parks = st.Parks
+			format = st.Format
 		}
 	})
 	if len(tasks) == 0 {
@@ -255,7 +260,7 @@ func (p *parker) flush(ctx context.Context, queue queuestate.Token, first bool) 
 
 	all := itemsOf(tasks)
 	absent := first
-	tasks, err := p.readBodies(tasks, parkBytes, map[storage.Offset]bool{})
+	tasks, err := p.readBodies(tasks, format, parkBytes, map[storage.Offset]bool{})
 	if err == nil && len(tasks) > 0 {
 		if err = p.propose(ctx, postponed.Put(p.leader.Partition().Index, parks, shelf, tasks)); err == nil {
 			return p.submit(ctx, queuestate.Op{Kind: queuestate.Parked, Queue: queue, Items: itemsOf(tasks)})
@@ -277,16 +282,23 @@ func itemsOf(tasks []queuestate.Task) []queuestate.Item {
 	return items
 }
 
-// readBodies returns a batch of the first tasks, with bodies, which is closed after maxBytes. It adds to
-// tooLarge those that it leaves out for their size.
-func (p *parker) readBodies(tasks []queuestate.Task, maxBytes int, tooLarge map[storage.Offset]bool) (batch []queuestate.Task, err error) {
+// readBodies returns a batch of the first tasks, with bodies for a state in a format. The batch is closed after
+// maxBytes. It adds to tooLarge those that it leaves out for their size.
+func (p *parker) readBodies(
+	tasks []queuestate.Task, format queuestate.Format, maxBytes int, tooLarge map[storage.Offset]bool,
+) (batch []queuestate.Task, err error) {
 	var read *chunk
+	var appended []int64 // of the records in read
 	size := 0
 	for i := 0; i < len(tasks) && size < maxBytes; i++ {
 		t := tasks[i]
-		if t.Body == "" {
+		var b body
+		if t.Body != "" {
+			b = decodeBody(t.Body)
+		} else {
 			if read.record(t.Offset) == nil {
-				if read, err = p.readChunk(t.Offset, parkBytes); err != nil {
+				appended = appended[:0]
+				if read, err = p.readChunkAndTimes(t.Offset, parkBytes, &appended); err != nil {
 					return nil, err
 				}
 			}
@@ -294,9 +306,15 @@ func (p *parker) readBodies(tasks []queuestate.Task, maxBytes int, tooLarge map[
 				tooLarge[t.Offset] = true
 				continue
 			}
-			t.Body = string(read.record(t.Offset))
+			b = body{record: read.record(t.Offset), appended: appended[t.Offset-read.base]}
 		}
 
+		if format >= queuestate.V4 {
+			b.cause = cmp.Or(t.Cause, b.cause)
+			t.Body = b.encode()
+		} else {
+			t.Body = string(b.record)
+		}
 		batch = append(batch, t)
 		size += len(t.Body)
 	}

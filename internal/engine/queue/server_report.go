@@ -80,6 +80,7 @@ func (s *server) Report(l *status.Leader) {
 				Ready:        q.Available(l.End) > 0,
 				Canceled:     q.Canceled,
 				Retries:      retries,
+				Postponed:    q.OnDisk(),
 				LastLease:    lastLease,
 				Failures:     o.failures,
 				Timeouts:     o.timeouts,

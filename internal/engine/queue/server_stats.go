@@ -8,9 +8,7 @@ import (
 	"github.com/stelelog/stele/internal/engine/machine/queuestate"
 	"github.com/stelelog/stele/internal/labeled"
 	"github.com/stelelog/stele/internal/status"
-	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic"
 )
 
 // sampleEvery is the shortest interval between a server's samples of its queues.
@@ -21,8 +19,12 @@ type sample struct {
 	key    labeled.Key
 	counts queuestate.Counts
 	totals queuestate.Totals
-	oldest storage.Offset // the first record that the queue holds, or topic.NoOffset
-	stamp  int64          // its append time in Unix ms, or 0 if unknown
+	oldest oldestInState
+	onDisk bool // some jobs are postponed, and the store can find the oldest
+
+	// Append times in Unix ms, or 0 if unknown:
+	stateStamp int64 // of oldest
+	stamp      int64 // of the oldest job, even a postponed one
 
 	release func() // ends the sample's use of the queue's counters
 }
@@ -77,6 +79,7 @@ func (p *sampler) take(s *server, start, end storage.Offset) {
 		p.topic = s.topicName()
 	}
 
+	searchable := s.newestFormat() >= queuestate.V4
 	next := map[queuestate.Token]sample{}
 	s.view(func(st *queuestate.State) {
 		for _, q := range st.Queues {
@@ -85,17 +88,26 @@ func (p *sampler) take(s *server, start, end storage.Offset) {
 				counts: q.Counts(end),
 				totals: q.Totals,
 				oldest: oldestOf(q, start, end),
+				onDisk: searchable && q.OnDisk() > 0,
 			}
 		}
 	})
 
+	var postponing []queuestate.Token
 	for id, q := range next {
 		last, known := p.last[id]
 		if known && last.oldest == q.oldest {
-			q.stamp = last.stamp
+			q.stateStamp = last.stateStamp
 		}
-		if q.stamp == 0 && q.oldest != topic.NoOffset {
-			q.stamp, _ = s.appendTime(q.oldest) // tried again with the next sample
+		if q.stateStamp == 0 {
+			q.stateStamp, _ = s.appendTimeOf(q.oldest) // tried again with the next sample
+		}
+
+		q.stamp = q.stateStamp
+		if q.onDisk {
+			// Until the store has first responded, the last sample has the job that has just moved there.
+			q.stamp = earlier(q.stamp, cmp.Or(s.oldest.get(id).stamp, last.stamp))
+			postponing = append(postponing, id)
 		}
 
 		var finished *status.Finished
@@ -109,6 +121,7 @@ func (p *sampler) take(s *server, start, end storage.Offset) {
 		next[id] = q
 	}
 
+	s.followOldest(postponing)
 	s.publish(next)
 	for id, q := range p.last {
 		if _, exists := next[id]; !exists {
@@ -135,22 +148,4 @@ func (s *server) publish(samples map[queuestate.Token]sample) {
 	if len(samples) > 0 {
 		s.loads.samples[s] = samples
 	}
-}
-
-// oldestOf returns the offset of the first record that q holds in the log, or topic.NoOffset.
-func oldestOf(q *queuestate.Queue, start, end storage.Offset) storage.Offset {
-	if o := max(q.Oldest(), start); o < end {
-		return o
-	}
-	return topic.NoOffset
-}
-
-// appendTime returns when a record was appended, in Unix ms.
-func (s *server) appendTime(at storage.Offset) (int64, error) {
-	data, fetchErr := s.leader.Fetch(at, 1)
-	b, _, err := topic.ReadBatch(data)
-	if err != nil {
-		return 0, raftlog.Retry(cmp.Or(fetchErr, err))
-	}
-	return b.Stamp(), nil
 }

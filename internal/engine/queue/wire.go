@@ -21,10 +21,12 @@ import (
 // The response has the request's format and depends on the op's kind:
 //
 //	Lease       records still available, lease token, [offset, attempt, record] |
-//	            visibility, retry delay, max retry delay, timeout
+//	            visibility, retry delay, max retry delay, timeout; in V4, also one
+//	            queuestate.Caution (byte) for each record
 //	Ack         one verdict byte per item; then, unless max messages is 0, the
 //	            response of a Lease that was committed with it
 //	Create      id token
+//	Retry, RetryAll  the number of jobs
 //	kindWatch   records available
 //	kindList    [definition]
 //	kindStatus  depth, leased, delayed, failed, acked, dead-lettered, removed, age in ms |
@@ -34,7 +36,8 @@ import (
 //	others      one verdict byte per item
 //
 // The wait of a Lease or an Ack is the number of workers that ask for a job ahead. The response can have that
-// many records beyond max messages. Releases up to 0.12.0 ignore the wait.
+// many records beyond max messages. Releases up to 0.12.0 ignore the wait. In V4, such a request comes from
+// workers that follow the cautions.
 
 // These kinds are answered without a command.
 const (
@@ -110,6 +113,22 @@ func appendMessages(b []byte, available int, items []queuestate.Item, records []
 	return b
 }
 
+func appendCautions(b []byte, r queuestate.OpResult, f queuestate.Format) []byte {
+	if f < queuestate.V4 {
+		return b
+	}
+	for i, attempt := range r.Attempts {
+		switch {
+		case attempt == 0:
+		case r.Cautions == nil:
+			b = append(b, byte(queuestate.NoCaution))
+		default:
+			b = append(b, byte(r.Cautions[i]))
+		}
+	}
+	return b
+}
+
 func decodeMessages(f queuestate.Format, from ext.Partition, b []byte) (messages []Message, available int, err error) {
 	d := newDecoder(b)
 	available = int(d.UvarintMax(queuestate.MaxUnsettled))
@@ -129,6 +148,11 @@ func decodeMessages(f queuestate.Format, from ext.Partition, b []byte) (messages
 		t := timing{queuestate.ReadMillis(d), queuestate.ReadMillis(d), queuestate.ReadMillis(d), queuestate.ReadMillis(d)}
 		for i := range messages {
 			termsOf(&messages[i]).Timing = job.Timing(t)
+		}
+	}
+	if f >= queuestate.V4 {
+		for i := range messages {
+			termsOf(&messages[i]).Caution = queuestate.Caution(d.UvarintMax(uint64(queuestate.RunAlone)))
 		}
 	}
 	if err := d.End(); err != nil {

@@ -519,6 +519,23 @@ func queueChanges() []change {
 			traits: revised,
 		},
 		{
+			name: "Queue.RetryNow",
+			setup: func(w *trial) {
+				w.leaseJob()
+				w.NoError(w.queue(w.Current()).Snooze(w.Ctx, time.Hour, w.job))
+			},
+			do: func(w *trial, ctx context.Context, n *stele.Node) error {
+				_, err := w.queue(n).RetryNow(ctx, nil)
+				return err
+			},
+			done: func(w *trial) bool { return w.status().Delayed == 0 },
+			undo: func(w *trial) {
+				q := w.queue(w.Current())
+				w.NoError(q.Snooze(w.Ctx, time.Hour, must(q.Receive(w.Ctx, 1))...))
+			},
+			traits: revised,
+		},
+		{
 			name:   "Queue.Ack",
 			setup:  (*trial).leaseJob,
 			do:     func(w *trial, ctx context.Context, n *stele.Node) error { return w.queue(n).Ack(ctx, w.job) },

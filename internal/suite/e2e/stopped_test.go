@@ -164,6 +164,7 @@ func blockingCallsOf(t *testing.T, n *stele.Node) (idle, others blockingCalls) {
 		"Queue.Extend":           func(ctx context.Context) error { return work.Extend(ctx, time.Minute, leased...) },
 		"Queue.Reject":           func(ctx context.Context) error { return work.Reject(ctx, leased...) },
 		"Queue.Replay":           func(ctx context.Context) error { return work.Replay(ctx, stele.FromStart()) },
+		"Queue.RetryNow":         func(ctx context.Context) error { return errOf(work.RetryNow(ctx, nil)) },
 		"Queue.Status":           func(ctx context.Context) error { return errOf(work.Status(ctx)) },
 		"Tx.Commit":              open.Commit,
 		"Tx.Wait":                committed.Wait,

@@ -31,8 +31,9 @@ type Timing struct{ Visibility, RetryDelay, MaxRetryDelay, Timeout queuestate.Mi
 
 // Terms are what a worker knows about the lease of a message.
 type Terms struct {
-	Timing Timing    // zero if the leader sent none
-	Asked  time.Time // monotonic; when the request for the lease was sent
+	Timing  Timing    // zero if the leader sent none
+	Asked   time.Time // monotonic; when the request for the lease was sent
+	Caution queuestate.Caution
 }
 
 // A Receipt underlies queue.Receipt. Its fields are unexported, because they would be those of that type too.

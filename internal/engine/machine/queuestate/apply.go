@@ -27,12 +27,12 @@ type Kind uint8
 
 // The operations, with the fields that they use besides Queue.
 const (
-	Lease   Kind = 1 // Items, without leases; from V2, an item with the lease Skip is settled instead
+	Lease   Kind = 1 // Items, without leases; from V2, an item with the lease Skip is settled instead; from V4, Wait: see Cautious
 	Ack     Kind = 2 // Items
 	Nack    Kind = 3 // Items, Wait
 	Extend  Kind = 4 // Items, Wait
 	Reject  Kind = 5 // Items
-	Release Kind = 6 // Items; the delivery does not count as an attempt
+	Release Kind = 6 // Items, and from V4 Wait; the delivery does not count as an attempt
 	Confirm Kind = 7 // Token: the last failure copied to the dead-letter topic
 	Create  Kind = 8 // one Definition: Settings, Starts
 	Replay  Kind = 9 // one Definition: Starts
@@ -55,12 +55,19 @@ const (
 	Pause   Kind = 20
 	Unpause Kind = 21
 	Cancel  Kind = 22 // one Item, without a lease; for a record on disk, Wait: its due time, and Token.Sequence: its shelf
+
+	// Operations added in format V4:
+	RetryAll Kind = 23 // ends all delays
+	Retry    Kind = 24 // Items, without leases; Shelf, Tasks: those of them that are on disk; ends their delays
 )
 
-// Format returns V3 for an operation that needs it, and otherwise V1.
+// Format returns V3 or V4 for an operation that needs it, and otherwise V1.
 func (k Kind) Format() Format {
-	if k >= Snooze && k <= Cancel {
+	switch k {
+	case Snooze, Pause, Unpause, Cancel:
 		return V3
+	case RetryAll, Retry:
+		return V4
 	}
 	return V1
 }
@@ -106,9 +113,11 @@ type Result struct {
 // An OpResult is the result of one Op.
 type OpResult struct {
 	Err      error
-	Token    Token    // the new lease, or the ID of the created queue
-	Attempts []uint32 // per item of a Lease; 0 if it was not leased
-	Verdicts []byte   // per item: Valid, Stale, Failing or Gone
+	Token    Token     // the new lease, or the ID of the created queue
+	Attempts []uint32  // per item of a Lease; 0 if it was not leased
+	Verdicts []byte    // per item: Valid, Stale, Failing or Gone
+	Cautions []Caution // per item of a Lease; nil if all are NoCaution
+	Retried  uint64    // records whose delays have ended early
 }
 
 // A step is the application of one command.
@@ -189,7 +198,7 @@ func (s *step) apply(op Op) (r OpResult) {
 
 	switch op.Kind {
 	case Lease:
-		return s.lease(q, op.Items)
+		return s.lease(q, op.Items, op.Wait == Cautious && s.format >= V4)
 	case Ack, Nack, Extend, Reject, Release, GiveUp, Snooze:
 		if op.Kind == Reject && q.DeadLetter == "" && s.format >= V2 {
 			return OpResult{Err: ErrNoDeadLetter}
@@ -207,12 +216,16 @@ func (s *step) apply(op Op) (r OpResult) {
 		}
 	case Cancel:
 		return s.cancel(q, &op)
+	case RetryAll:
+		return q.retryAll()
+	case Retry:
+		return s.retrySome(q, &op)
 	case Park:
 		s.park(q, op.Items)
 	case Parked:
 		q.parked(op.Items)
 	case Unpark:
-		q.each(op.Items, parking, func(i int) { q.set(i, delayed) })
+		q.unpark(op.Items)
 	case Resume:
 		s.resume(q, &op)
 	case Confirm:
@@ -257,7 +270,7 @@ func (q *Queue) dropFailed(drop func(Failure) bool) uint64 {
 	return uint64(before - len(q.Failed))
 }
 
-func (s *step) lease(q *Queue, items []Item) OpResult {
+func (s *step) lease(q *Queue, items []Item, cautious bool) OpResult {
 	result := OpResult{Token: s.issue(), Attempts: make([]uint32, len(items))}
 	if q.Paused { // since the leader chose the items
 		return result
@@ -286,6 +299,14 @@ func (s *step) lease(q *Queue, items []Item) OpResult {
 		q.set(i, leased)
 		result.Attempts[n] = r.attempts
 		s.result.Leased++
+
+		if cautious && r.lapsed {
+			if result.Cautions == nil {
+				result.Cautions = make([]Caution, len(items))
+			}
+			result.Cautions[n] = q.caution(r)
+			r.tentative = result.Cautions[n] == RunAlone
+		}
 	}
 	return result
 }
@@ -314,6 +335,7 @@ func (s *step) settle(q *Queue, op *Op, item Item) byte {
 		q.Acked++
 		s.result.Acked++
 	case Nack:
+		r.lapsed = false
 		s.retry(q, i, op.Wait, op.Cause)
 	case Extend:
 		r.due = max(r.due, s.Now+op.Wait)
@@ -329,7 +351,12 @@ func (s *step) settle(q *Queue, op *Op, item Item) byte {
 	case Release:
 		q.set(i, ready)
 		r.attempts--
+		if op.Wait > 0 && s.format >= V4 {
+			r.due = s.Now + op.Wait
+			q.set(i, delayed)
+		}
 	case Snooze:
+		r.lapsed = false
 		r.due = s.Now + max(op.Wait, 1)
 		r.attempts = max(r.attempts, 1) - 1
 		r.snoozed = true
@@ -339,28 +366,46 @@ func (s *step) settle(q *Queue, op *Op, item Item) byte {
 }
 
 func (s *step) retry(q *Queue, i int, wait Millis, cause string) {
-	switch r := &q.records[i]; {
-	case q.MaxAttempts > 0 && r.attempts >= q.MaxAttempts:
+	r := &q.records[i]
+	if q.exhausted(r) {
 		s.fail(q, i, false, cause)
-	case wait == 0:
-		q.set(i, ready)
-	default:
-		r.due = s.Now + wait
-		q.set(i, delayed)
+		return
 	}
+
+	if cause != "" && s.format >= V4 {
+		q.causes -= len(r.cause)
+		r.cause = s.fitCause(cause, maxRetryCauses)
+		q.causes += len(r.cause)
+	}
+
+	if wait == 0 {
+		q.set(i, ready)
+		return
+	}
+	r.due = s.Now + wait
+	q.set(i, delayed)
+}
+
+// exhausted reports whether r has had, or is having, its last attempt.
+func (q *Queue) exhausted(r *record) bool { return q.MaxAttempts > 0 && r.attempts >= q.MaxAttempts }
+
+// fitCause returns cause, or "" if all causes would then exceed limit. The state must stay below ext.MaxState.
+func (s *step) fitCause(cause string, limit int) string {
+	total := len(cause)
+	for _, q := range s.Queues {
+		total += q.causes
+	}
+	if total > limit {
+		return ""
+	}
+	return cause
 }
 
 func (s *step) fail(q *Queue, i int, rejected bool, cause string) {
-	causes := len(cause)
-	for _, other := range s.Queues {
-		causes += other.causes
-	}
-	if causes > maxCauses {
-		cause = "" // the state must stay below ext.MaxState
-	}
-
 	r := q.records[i]
 	q.set(i, settled)
+
+	cause = s.fitCause(cause, maxCauses)
 	q.causes += len(cause)
 	q.Failed = append(q.Failed, Failure{
 		Offset:   r.offset,
@@ -396,8 +441,7 @@ func (s *step) expire(q *Queue) {
 			q.set(i, ready)
 		default: // a lease has run out
 			s.result.Expired++
-			s.retry(q, i, 0, "")
-			r.expired = r.status == ready && s.format >= V2
+			s.lapse(q, i)
 		}
 	}
 	q.tidy()

@@ -61,6 +61,7 @@ func (s *State) Restore(epoch uint32, rename func(topic string) string) {
 			r := &q.records[i]
 			r.lease = Token{}
 			r.expired = false
+			r.tentative = false
 			if r.status == leased {
 				r.status = ready
 				r.attempts = max(r.attempts, 1) - 1

@@ -18,7 +18,8 @@ const maxTombstones = 1 << 16
 
 var (
 	errTombstones error = &ext.Refusal{Code: 105, Text: "partition already has the maximum of 65536 canceled jobs whose turn has not come"}
-	errMoving           = raftlog.Retry(errors.New("the job is being moved to or from the store of postponed tasks"))
+	// ErrMoving means that a job has changed its place since the leader looked for it.
+	ErrMoving = raftlog.Retry(errors.New("the job is being moved to or from the store of postponed tasks"))
 )
 
 // Tombstones returns the sorted offsets of the canceled records that q has yet to drop. The result
@@ -65,14 +66,14 @@ func (s *step) cancel(q *Queue, op *Op) OpResult {
 
 	// A record on disk gets a tombstone only if the leader found it on this shelf, and it has not returned since.
 	onDisk := q.MayBeOnDisk(offset)
-	located := op.Wait != 0 && op.Token.Sequence == q.Shelf.ID && (Slot{op.Wait, offset}).Compare(q.Shelf.Cursor) > 0
+	located := op.Wait != 0 && q.stored(op.Token.Sequence, Slot{op.Wait, offset})
 	switch i := q.find(offset); {
 	case i >= 0 && q.records[i].status == parking: // the store may have it already, and would return it
-		return OpResult{Err: errMoving}
+		return OpResult{Err: ErrMoving}
 	case i >= 0:
 		q.set(i, settled)
 	case onDisk && !located:
-		return OpResult{Err: errMoving}
+		return OpResult{Err: ErrMoving}
 	case !onDisk && (offset < q.next || offset >= s.entry.Next || q.hasTombstone(offset)):
 		return OpResult{Verdicts: []byte{Gone}}
 	case tombstones >= maxTombstones:

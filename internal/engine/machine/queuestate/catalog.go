@@ -137,6 +137,7 @@ func (s *step) restart(q *Queue) {
 	q.records = nil
 	q.Shelf = Shelf{}
 	q.tombstones = nil
+	q.recalled = nil
 	if len(q.Starts) > 0 && q.Starts[0].Epoch == ext.EpochOf(s.entry.Term) {
 		q.next = min(q.Starts[0].Offset, s.entry.Next)
 	}

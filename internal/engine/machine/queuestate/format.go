@@ -33,9 +33,12 @@ import (
 // In V3, a definition continues with paused (byte), and a queue with canceled, [tombstone offset].
 // A state stays in V2 until an operation needs V3, so that older releases can restore its backups.
 //
+// In V4, a record continues with lapsed (byte), tentative (byte), cause. A queue continues with how far
+// its shelf is ahead, [recalled slot]. A state stays in its format until a job fails or is postponed.
+//
 // From cluster version 9, a history may precede a state, and a ticket an op; see package once.
 //
-// A Resume op continues with shelf ID, [task]. A state that has moved a delayed record to disk
+// A Resume or Retry op continues with shelf ID, [task]. A state that has moved a delayed record to disk
 // continues with State.Parks and, for each queue, a Shelf and the body of each record and failure:
 //
 //	shelf       ID, cursor slot, count, next, lowest offset
@@ -48,13 +51,14 @@ const (
 	V1 Format = iota
 	V2        // from cluster version 5
 	V3        // from cluster version 6
+	V4        // from cluster version 12
 )
 
 // Append encodes f.
 func (f Format) Append(b []byte) []byte { return append(b, byte(f)+1) }
 
 // ReadFormat decodes a Format.
-func ReadFormat(d *codec.Decoder) Format { return Format(max(d.Version(byte(V3)+1), 1) - 1) }
+func ReadFormat(d *codec.Decoder) Format { return Format(max(d.Version(byte(V4)+1), 1) - 1) }
 
 const (
 	maxName       = 255
@@ -108,11 +112,13 @@ func (op Op) Append(b []byte, f Format) []byte {
 	if f >= V2 {
 		b = codec.AppendBytes(b, op.Cause)
 	}
-	if f >= V2 && op.Kind == Resume {
+	if op.Kind.hasTasks(f) {
 		b = AppendTasks(codec.AppendUvarints(b, op.Shelf), op.Tasks)
 	}
 	return b
 }
+
+func (k Kind) hasTasks(f Format) bool { return (k == Resume && f >= V2) || (k == Retry && f >= V4) }
 
 // ReadOp decodes an Op.
 func ReadOp(d *codec.Decoder, f Format) Op {
@@ -137,7 +143,7 @@ func ReadOp(d *codec.Decoder, f Format) Op {
 	if f >= V2 {
 		op.Cause = d.String(MaxCause)
 	}
-	if f >= V2 && op.Kind == Resume {
+	if op.Kind.hasTasks(f) {
 		op.Shelf = d.Uvarint()
 		op.Tasks = ReadTasks(d)
 	}
@@ -165,7 +171,7 @@ func AppendTasks(b []byte, all []Task) []byte {
 func ReadTasks(d *codec.Decoder) []Task {
 	all := make([]Task, d.CountMax(MaxUnsettled, 5))
 	for i := range all {
-		if all[i] = (Task{ReadSlot(d), d.Uvarint32(), d.String(MaxBody)}); all[i].Body == "" {
+		if all[i] = (Task{Slot: ReadSlot(d), Attempts: d.Uvarint32(), Body: d.String(MaxBody)}); all[i].Body == "" {
 			d.Failf("a task without a body")
 		}
 	}
@@ -264,7 +270,7 @@ func (q *Queue) appendParked(b []byte) []byte {
 }
 
 func (q *Queue) readParked(d *codec.Decoder, parks uint64) {
-	q.Shelf = Shelf{d.UvarintMax(parks), ReadSlot(d), d.Uvarint(), Millis(d.Uvarint()), ReadOffset(d)}
+	q.Shelf = Shelf{d.UvarintMax(parks), ReadSlot(d), d.Uvarint(), Millis(d.Uvarint()), q.Shelf.Ahead, ReadOffset(d)}
 	for i := range q.records {
 		q.records[i].body = d.String(MaxBody)
 	}
@@ -279,6 +285,9 @@ func (q *Queue) appendState(b []byte, format Format) []byte {
 		b = r.lease.Append(codec.AppendUvarints(b, uint64(r.offset), uint64(r.due), uint64(r.attempts), uint64(r.status)))
 		if format >= V2 {
 			b = codec.AppendBool(b, r.expired)
+		}
+		if format >= V4 {
+			b = codec.AppendBytes(codec.AppendBool(codec.AppendBool(b, r.lapsed), r.tentative), r.cause)
 		}
 	}
 
@@ -297,6 +306,12 @@ func (q *Queue) appendState(b []byte, format Format) []byte {
 		b = codec.AppendUvarints(b, q.Canceled, uint64(len(q.tombstones)))
 		for _, offset := range q.tombstones {
 			b = codec.AppendUvarints(b, uint64(offset))
+		}
+	}
+	if format >= V4 {
+		b = codec.AppendUvarints(b, uint64(q.Shelf.Ahead), uint64(len(q.recalled)))
+		for _, at := range q.recalled {
+			b = at.Append(b)
 		}
 	}
 	return b
@@ -350,6 +365,11 @@ func readQueue(d *codec.Decoder, format Format) *Queue {
 			lease:    copystate.ReadMark(d),
 		}
 		r.expired = format >= V2 && d.Bool()
+		if format >= V4 {
+			r.lapsed = d.Bool()
+			r.tentative = d.Bool()
+			r.cause = d.String(MaxCause)
+		}
 		if r.offset >= q.next || (i > 0 && r.offset <= q.records[i-1].offset) {
 			d.Failf("offset %d is out of order", r.offset)
 		}
@@ -374,6 +394,15 @@ func readQueue(d *codec.Decoder, format Format) *Queue {
 			q.tombstones = append(q.tombstones, ReadOffset(d))
 			if i > 0 && q.tombstones[i] <= q.tombstones[i-1] {
 				d.Failf("tombstone %d is out of order", q.tombstones[i])
+			}
+		}
+	}
+	if format >= V4 {
+		q.Shelf.Ahead = ReadMillis(d)
+		for i := range d.CountMax(maxRecalled, 2) {
+			q.recalled = append(q.recalled, ReadSlot(d))
+			if i > 0 && q.recalled[i].Compare(q.recalled[i-1]) <= 0 {
+				d.Failf("recalled offset %d is out of order", q.recalled[i].Offset)
 			}
 		}
 	}

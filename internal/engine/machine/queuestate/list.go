@@ -18,17 +18,18 @@ const (
 	StageFailed
 )
 
-// An Entry describes an unsettled record. Due is 0 unless it is leased or delayed.
-type Entry struct {
-	Task
-	Cause string
-}
-
 // List returns up to limit records of a stage, by offset, from an offset on. The partition has the
-// records from start to end.
-func (q *Queue) List(stage Stage, from, start, end storage.Offset, limit int) (all []Entry) {
+// records from start to end. Due is on the state's clock, and 0 unless the record is leased or delayed.
+func (q *Queue) List(stage Stage, from, start, end storage.Offset, limit int) (all []Task) {
 	for _, r := range q.records {
-		e := Entry{Task: Task{Slot{r.due, r.offset}, r.attempts, r.body}}
+		e := r.task()
+		if r.status == parking {
+			e.Due = q.Shelf.StateTime(e.Due)
+		}
+		if r.lapsed && e.Cause == "" {
+			e.Cause = LapseCause
+		}
+
 		switch {
 		case r.offset < from:
 		case stage == StageReady && r.status == ready:
@@ -42,16 +43,16 @@ func (q *Queue) List(stage Stage, from, start, end storage.Offset, limit int) (a
 	// The records that were never delivered have no entries in the state.
 	for o := max(q.next, from, start); stage == StageReady && o < end && len(all) < limit; o++ {
 		if !q.hasTombstone(o) {
-			all = append(all, Entry{Task: Task{Slot: Slot{Offset: o}}})
+			all = append(all, Task{Slot: Slot{Offset: o}})
 		}
 	}
 
 	for _, f := range q.Failed {
 		if stage == StageFailed && f.Offset >= from {
-			all = append(all, Entry{Task{Slot{Offset: f.Offset}, f.Attempts, f.Body}, f.Cause})
+			all = append(all, Task{Slot{Offset: f.Offset}, f.Attempts, f.Body, f.Cause})
 		}
 	}
 
-	slices.SortFunc(all, func(a, b Entry) int { return cmp.Compare(a.Offset, b.Offset) })
+	slices.SortFunc(all, func(a, b Task) int { return cmp.Compare(a.Offset, b.Offset) })
 	return all[:min(len(all), limit)]
 }

@@ -55,6 +55,12 @@ type Task struct {
 	Slot
 	Attempts uint32
 	Body     string // the encoded record; empty if it is still to be read from the log
+	Cause    string // the last error that the state has for it; not encoded
+}
+
+// record returns t as a record that is ready.
+func (t Task) record() record {
+	return record{offset: t.Offset, attempts: min(t.Attempts, math.MaxInt32), body: t.Body}
 }
 
 // A Shelf describes a queue's delayed records on disk. It is zero until the queue moves one there.
@@ -64,11 +70,18 @@ type Shelf struct {
 	Count  uint64 // records that have not returned
 	Next   Millis // when the first of them is due; 0 if there is none
 
+	// Ahead is how far the shelf's clock is ahead of the state's; see retry.go. Slots, Next and the due
+	// times of parking records are on the shelf's clock.
+	Ahead Millis
+
 	lowest storage.Offset // none of them has a lower offset
 }
 
 // Due reports whether delayed records on disk are due to return to the queue.
-func (s Shelf) Due(now Millis) bool { return s.Next != 0 && s.Next <= now }
+func (s Shelf) Due(now Millis) bool { return s.Next != 0 && s.Next <= now+s.Ahead }
+
+// StateTime converts a time on the shelf's clock to the state's, or to 1 if it would be less.
+func (s Shelf) StateTime(t Millis) Millis { return max(t, s.Ahead+1) - s.Ahead }
 
 // count returns Count, or 1 if that is 0 although a record waits.
 func (s Shelf) count() uint64 {
@@ -123,6 +136,19 @@ func (q *Queue) offsets(match func(*record) bool) (all []storage.Offset) {
 	return all
 }
 
+// OldestReturned returns the lowest offset that has returned from disk, and its body. That is empty if there is none.
+func (q *Queue) OldestReturned() (offset storage.Offset, body string) {
+	if i := slices.IndexFunc(q.records, func(r record) bool { return r.body != "" }); i >= 0 {
+		offset, body = q.records[i].offset, q.records[i].body
+	}
+	for _, f := range q.Failed {
+		if f.Body != "" && (body == "" || f.Offset < offset) {
+			offset, body = f.Offset, f.Body
+		}
+	}
+	return offset, body
+}
+
 // Waiting returns the numbers of records that are ready, delayed, and being moved to disk.
 func (q *Queue) Waiting() (int, int, int) {
 	return q.counts[ready], q.counts[delayed], q.counts[parking]
@@ -138,12 +164,24 @@ func (q *Queue) tasks(with status, after Millis) (all []Task) {
 	for i, left := 0, q.counts[with]; left > 0; i++ {
 		if r := &q.records[i]; r.status == with {
 			left--
-			if r.due > after {
-				all = append(all, Task{Slot{r.due, r.offset}, r.attempts, r.body})
+			// The store would forget a lapse. Such a record is delayed only for seconds, by Release.
+			if r.due > after && (!r.lapsed || with == parking) {
+				all = append(all, r.task())
 			}
 		}
 	}
 	return all
+}
+
+func (r *record) task() Task { return Task{Slot{r.due, r.offset}, r.attempts, r.body, r.cause} }
+
+// bodySpace returns the bytes that the state has left for bodies, and each queue's share of the total.
+func (s *State) bodySpace() (free, share int) {
+	free = maxBodies
+	for _, q := range s.Queues {
+		free -= q.bodyBytes()
+	}
+	return free, maxBodies / 4 * 3 / len(s.Queues)
 }
 
 func (q *Queue) bodyBytes() (n int) {
@@ -165,12 +203,8 @@ func (q *Queue) bodyBytes() (n int) {
 // size, including BodyOverhead. crowded reports that records which returned earlier take over half
 // of the queue's share of bytes.
 func (s *State) Capacity(q *Queue) (tasks, bytes int, crowded bool) {
-	free := maxBodies
+	free, share := s.bodySpace()
 	own := q.bodyBytes()
-	share := maxBodies / 4 * 3 / len(s.Queues)
-	for _, other := range s.Queues {
-		free -= other.bodyBytes()
-	}
 	bytes = share - own
 	if own == 0 {
 		bytes = max(bytes, MaxBody+BodyOverhead)
@@ -202,9 +236,23 @@ func (s *step) park(q *Queue, items []Item) {
 		q.Shelf.ID = s.Parks
 	}
 	q.each(items, delayed, func(i int) {
-		if q.records[i].due > s.Now {
-			q.set(i, parking)
+		r := &q.records[i]
+		if r.due <= s.Now {
+			return
 		}
+
+		r.due += q.Shelf.Ahead
+		for q.isRecalled(Slot{r.due, r.offset}) {
+			r.due++ // or it would be dropped as the obsolete copy
+		}
+		q.set(i, parking)
+	})
+}
+
+func (q *Queue) unpark(items []Item) {
+	q.each(items, parking, func(i int) {
+		q.records[i].due = q.Shelf.StateTime(q.records[i].due)
+		q.set(i, delayed)
 	})
 }
 
@@ -242,26 +290,38 @@ func (s *step) resume(q *Queue, op *Op) {
 		}
 
 		bytes -= len(t.Body) + BodyOverhead
-		if bytes < 0 || len(back) == room || t.Due > s.Now {
+		if bytes < 0 || len(back) == room || t.Due > s.Now+shelf.Ahead {
 			shelf.Next = t.Due
 			break
 		}
 
 		shelf.Cursor = t.Slot
 		shelf.Count = max(shelf.Count, 1) - 1
+		if q.isRecalled(t.Slot) {
+			continue
+		}
+
 		// After a replay or a forced recovery, the queue may get the record from the log too.
 		if t.Offset < q.next && q.dropTombstones(t.Offset, t.Offset+1) == 0 && q.find(t.Offset) < 0 {
-			back = append(back, record{offset: t.Offset, attempts: min(t.Attempts, math.MaxInt32), body: t.Body})
+			back = append(back, t.record())
 		}
 	}
 
+	q.recalled = slices.DeleteFunc(q.recalled, func(at Slot) bool { return at.Compare(shelf.Cursor) <= 0 })
+
 	if shelf.Next == 0 { // any records still counted were lost from the disk store
-		shelf.Count -= min(q.dropTombstones(0, q.next), shelf.Count)
+		shelf.Count -= min(q.dropTombstones(0, q.next)+uint64(len(q.recalled)), shelf.Count)
+		q.recalled = nil
 		q.Removed += shelf.Count
 		s.result.Removed += shelf.Count
 		shelf.Count = 0
 	}
 
+	q.takeBack(back)
+}
+
+// takeBack adds records that have returned from disk.
+func (q *Queue) takeBack(back []record) {
 	q.records = append(q.records, back...)
 	slices.SortStableFunc(q.records, func(a, b record) int { return cmp.Compare(a.offset, b.offset) })
 	q.records = slices.CompactFunc(q.records, func(a, b record) bool { return a.offset == b.offset })
@@ -274,6 +334,7 @@ func (s *step) replay(q *Queue) {
 	q.tidy()
 	records := q.records
 	shelf := q.Shelf
+	recalled := q.recalled
 	tombstones := q.tombstones[:q.tombstonesBelow(s.start)]
 
 	s.restart(q)
@@ -288,6 +349,7 @@ func (s *step) replay(q *Queue) {
 	if shelf.Count > 0 && shelf.lowest < s.start {
 		q.Shelf = shelf
 		q.tombstones = tombstones
+		q.recalled = recalled
 	}
 
 	// For a record that has returned from disk, the body may be the only copy. Its attempts start over.

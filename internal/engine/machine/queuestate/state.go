@@ -10,7 +10,8 @@
 //	                       last attempt
 //
 // Delayed records can leave the state for a store on disk; see park.go. A canceled record is
-// settled at once, wherever it is; see cancel.go.
+// settled at once, wherever it is; see cancel.go. A delay can be ended early; see retry.go. A record
+// whose lease has run out may have killed its worker; see lapse.go.
 //
 // Time is a counter in the state, which each command advances by what the leader's monotonic clock
 // measured, so clock changes do not matter while a leader lasts. A command also notes the cluster's
@@ -41,6 +42,9 @@ const (
 	// maxCauses bounds the bytes of all failure reasons (Failure.Cause) in a state. Beyond it, a
 	// failure is stored without its cause.
 	maxCauses = 4 << 20
+	// maxRetryCauses is the part of maxCauses up to which records that will be retried keep their
+	// causes. The rest is left to dead letters.
+	maxRetryCauses = maxCauses / 4 * 3
 )
 
 // A Token identifies a lease, a queue, a failure or a revision of the queue definitions. A
@@ -121,10 +125,11 @@ type Queue struct {
 	records []record // by rising offset, all below next
 
 	tombstones []storage.Offset // rising; of canceled records that are not in records
+	recalled   []Slot           // rising; of the stored copies of records that Retry has brought back early
 
 	// The following are derived from Failed and records. Commands update them incrementally, so
 	// that their cost does not depend on unaffected records; index recomputes them.
-	causes int // bytes of all Failure.Cause strings
+	causes int // bytes of the causes of all failures and records
 	counts [settled + 1]int
 	due    Millis // no timer is earlier
 	sweep  int    // no element of records before this index is settled
@@ -161,6 +166,11 @@ type record struct {
 	status   status
 	expired  bool   // ready because its lease ran out; a late ack is still accepted
 	body     string // the encoded record, if it returned from disk; the log's copy is then not needed
+
+	// Fields added in format V4:
+	cause     string // the last error that a worker has reported since the record entered the state
+	lapsed    bool   // the lease of its last attempt ran out
+	tentative bool   // its lease counts as an attempt only once it is extended
 
 	// snoozed says that the record was delivered more often than attempts shows. It only guides the
 	// leader's choice of what to park, and is not encoded: the next Snooze sets it again.
@@ -202,8 +212,8 @@ func (s *State) Due(start storage.Offset) Millis {
 			return 0
 		}
 		due = min(due, q.due)
-		if q.Shelf.Next > s.Now {
-			due = min(due, q.Shelf.Next)
+		if q.Shelf.Next > s.Now+q.Shelf.Ahead {
+			due = min(due, q.Shelf.Next-q.Shelf.Ahead)
 		} else if q.Shelf.Next != 0 || q.counts[parking] > 0 {
 			due = min(due, Never-1) // not Never, so that commands keep advancing the state's clock
 		}
@@ -256,10 +266,16 @@ func (q *Queue) Available(end storage.Offset) int {
 // Counts are the numbers of records that a queue has not finished with.
 type Counts struct{ Depth, Leased, Delayed, Failed uint64 }
 
+// OnDisk returns the number of unsettled records that only the store has.
+func (q *Queue) OnDisk() uint64 {
+	obsolete := uint64(q.tombstonesBelow(q.next) + len(q.recalled))
+	return q.Shelf.count() - min(obsolete, q.Shelf.count())
+}
+
 // Counts returns the counts for a partition that ends at end.
 func (q *Queue) Counts(end storage.Offset) Counts {
 	canceledOnDisk := q.tombstonesBelow(q.next)
-	onDisk := q.Shelf.count() - min(uint64(canceledOnDisk), q.Shelf.count())
+	onDisk := q.OnDisk()
 	undelivered := max(end-q.next-storage.Offset(len(q.tombstones)-canceledOnDisk), 0)
 	return Counts{
 		Depth:   uint64(undelivered) + uint64(len(q.records)+len(q.Failed)) + onDisk,
@@ -290,8 +306,11 @@ func (q *Queue) set(i int, to status) {
 	q.counts[to]++
 	r.status = to
 	r.expired = false
+	r.tentative = false
 	switch to {
 	case settled:
+		q.causes -= len(r.cause)
+		r.cause = ""
 		q.sweep = min(q.sweep, i)
 	case leased, delayed:
 		q.due = min(q.due, r.due)
@@ -325,6 +344,7 @@ func (q *Queue) index() {
 	for i := range q.records {
 		r := &q.records[i]
 		q.counts[r.status]++
+		q.causes += len(r.cause)
 		if r.status == leased || r.status == delayed {
 			q.due = min(q.due, r.due)
 		}

@@ -299,6 +299,7 @@ func FuzzApply(f *testing.F) {
 	add(parkedSample(f))
 	add(canceledSample(f))
 	add(ticketSample(f))
+	add(retriedSample(f))
 	f.Fuzz(func(t *testing.T, state, command []byte) {
 		m, err := Decode(state)
 		if err != nil {

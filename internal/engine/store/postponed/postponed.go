@@ -148,6 +148,9 @@ func (s *store) Query(_ context.Context, request []byte) ([]byte, error) {
 	if q, malformed := decodeSearch(request); malformed == nil {
 		return s.search(q)
 	}
+	if q, malformed := decodeLowest(request); malformed == nil {
+		return s.lowest(q)
+	}
 
 	q, malformed := decodeQuery(request)
 	if malformed != nil {

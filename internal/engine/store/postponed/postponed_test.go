@@ -132,7 +132,7 @@ func TestSearchContinuesAtItsCursor(t *testing.T) {
 
 func FuzzFormats(f *testing.F) {
 	s := open(f)
-	for _, data := range append(puts(), Trim(0, state), Rewind(0, state), query.Encode(), Search{Offsets: []storage.Offset{3}}.Encode()) {
+	for _, data := range append(puts(), Trim(0, state), Rewind(0, state), query.Encode(), lowest.Encode(), Search{Offsets: []storage.Offset{3}}.Encode()) {
 		f.Add(data)
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
