@@ -126,18 +126,25 @@ func newPass(s *Survey, now time.Time) *pass {
 
 // recall returns the longest history of a taker that has had no success since. Otherwise it returns a new one.
 func (p *pass) recall(taker Taker, done int64) (h History, continued bool) {
+	return p.recallIf(taker, done, func(h History) bool { return h.Done == done })
+}
+
+// recallIf is recall with a function that reports whether the taker has had no success since a history.
+func (p *pass) recallIf(taker Taker, done int64, unsuccessful func(History) bool) (h History, continued bool) {
 	h, continued = p.histories[taker]
-	if !continued || h.Done != done {
-		h = History{Taker: taker, Done: done}
+	if !continued || !unsuccessful(h) {
+		h = History{Taker: taker}
 		continued = false
 	}
 
 	for _, other := range p.shared[taker] {
-		if other.Done == done && other.Progress.Failures > h.Progress.Failures {
+		if unsuccessful(other) && other.Progress.Failures > h.Progress.Failures {
 			h = other
 			continued = true
 		}
 	}
+
+	h.Done = done
 	return h, continued
 }
 

@@ -55,7 +55,11 @@ func (p *pass) observeSlots(g *ConsumerGroup, t *metastore.Topic, positions Posi
 		}
 		log := partition.Report
 
-		h, continued := p.recall(Taker{Topic: t.Incarnation, Group: g.Name, Partition: uint32(i)}, int64(offset))
+		// Giving up one record after another for their crashes moves the offset, but is no success.
+		taker := Taker{Topic: t.Incarnation, Group: g.Name, Partition: uint32(i)}
+		suspect := slices.Contains(positions.Suspect, uint32(i))
+		h, continued := p.recallIf(taker, int64(offset), func(h History) bool { return suspect || h.Done == int64(offset) })
+
 		slot := SlotState{Revision: g.Revision, Next: offset}
 		if i < len(positions.Grants) {
 			slot.Grant = positions.Grants[i]

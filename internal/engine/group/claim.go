@@ -29,6 +29,7 @@ type claim struct {
 	endLifetime context.CancelFunc
 	handled     *status.Handled
 	calls       *problem.Calls // of the handler
+	crashes     crashWatch
 
 	// Guarded by consumer.mu.
 	revoking   bool          // delivers nothing more

@@ -54,6 +54,7 @@ type window struct {
 	queued  int            // bytes
 	started storage.Offset // the highest that was given to a handler
 	limit   storage.Offset // no task starts at or above it
+	alone   bool           // it is full with one task; see crashes.go
 
 	retrying int             // active tasks that have been postponed
 	patience context.Context // of their waits; nil before the first
@@ -100,6 +101,7 @@ func (run runner) concurrently(ctx context.Context) error {
 	for d.endRetries(); d.running+d.waiting+len(d.due) > 0; {
 		d.step()
 	}
+	d.endCrashWatches()
 	return d.err
 }
 
@@ -170,7 +172,7 @@ func (d *dispatcher) add(t *task) {
 	k := claimOf(&t.record)
 	w := d.windows[k]
 	if w == nil {
-		w = &window{started: -1, limit: math.MaxInt64}
+		w = &window{started: -1, limit: math.MaxInt64, alone: d.watchCrashes(k)}
 		w.ctx, w.cancel = k.whileOwned(d.ctx)
 		d.windows[k] = w
 	}
@@ -223,13 +225,22 @@ func (d *dispatcher) startLocked(t *task) {
 			}
 			w.started = max(w.started, t.record.Offset)
 			d.running++
-			if d.letters != nil && d.cfg.ProcessTimeout != 0 {
-				go d.watch(t)
+			if w.alone {
+				go d.workAlone(t)
 			} else {
-				go d.work(t, d.finished)
+				d.spawn(t, d.finished)
 			}
 			return
 		}
+	}
+}
+
+// spawn calls the handler on a new goroutine, and then sends t to finished.
+func (d *dispatcher) spawn(t *task, finished chan<- *task) {
+	if d.letters != nil && d.cfg.ProcessTimeout != 0 {
+		go d.watch(t, finished)
+	} else {
+		go d.work(t, finished)
 	}
 }
 
@@ -326,7 +337,7 @@ func (d *dispatcher) updateLocked(k *claim, w *window) {
 		scale = 2
 	}
 
-	full := k.busy && (scale*len(w.tasks) >= maxWindow || scale*w.queued >= maxQueued || w.retrying >= d.cfg.Concurrency)
+	full := k.busy && (w.alone || scale*len(w.tasks) >= maxWindow || scale*w.queued >= maxQueued || w.retrying >= d.cfg.Concurrency)
 	if full != k.throttled {
 		k.throttled = full
 		d.updateStreamLocked(k)

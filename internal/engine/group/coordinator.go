@@ -16,6 +16,7 @@ import (
 	"github.com/stelelog/stele/internal/engine/machine/groupstate"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/once"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -80,12 +81,19 @@ func (c *coordinator) Handle(ctx context.Context, request []byte) (response []by
 	return response, nil
 }
 
+// errOlderMembers is retried, because the sender may know of the cluster version before this node does.
+var errOlderMembers = raftlog.Retry(errors.New("the coordinator does not know yet that all members can count crashes"))
+
 // propose commits a command. One that can change an assignment is awaited even if
 // its sender gives up, because the other members must be woken.
 func (c *coordinator) propose(ctx context.Context, r groupstate.Request) ([]byte, error) {
+	if r.Op == groupstate.OpMark && c.env.Meta.ClusterVersion() < since.GroupCrashes {
+		return nil, errOlderMembers
+	}
+
 	var result any
 	var err error
-	storesOffsets := r.Op == groupstate.OpCommit || r.Op == groupstate.OpOverwrite || r.Op == groupstate.OpStore
+	storesOffsets := r.Op == groupstate.OpCommit || r.Op == groupstate.OpMark || r.Op == groupstate.OpOverwrite || r.Op == groupstate.OpStore
 	if storesOffsets && !slices.ContainsFunc(r.Commits, func(c groupstate.Commit) bool { return c.Release }) {
 		result, err = c.leader.Propose(ctx, r.Encode())
 	} else {

@@ -14,7 +14,7 @@ import (
 // Config.Concurrency until it returns.
 
 // watch is like work, but lets t go on without a call that hangs.
-func (d *dispatcher) watch(t *task) {
+func (d *dispatcher) watch(t *task, done chan<- *task) {
 	r := t.record
 	limit := d.cfg.ProcessTimeout + d.cfg.RevokeTimeout
 	finished := make(chan *task, 1)
@@ -26,7 +26,7 @@ func (d *dispatcher) watch(t *task) {
 	case call := <-finished:
 		t.processed = call.processed
 		t.err = call.err
-		d.finished <- t
+		done <- t
 		return
 	case <-timer.C:
 	}
@@ -36,7 +36,7 @@ func (d *dispatcher) watch(t *task) {
 	hanging.Fail(claimOf(&r).subject(r.Offset), err)
 	t.hung = true
 	t.err = recordFailed(&r, err)
-	d.finished <- t
+	done <- t
 
 	// The call occupies a handler until it returns.
 	<-finished

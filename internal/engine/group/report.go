@@ -59,6 +59,9 @@ func reportOf(g *groupstate.Group, room *int) status.ConsumerGroup {
 				positions.Offsets = append(positions.Offsets, offset)
 				positions.Grants = append(positions.Grants, uint64(slot.Grant))
 			}
+			if *room >= 0 && slot.Crashes >= groupstate.SuspectCrashes {
+				positions.Suspect = append(positions.Suspect, slot.Index)
+			}
 		}
 
 		if *room >= 0 && positions.ReadsAll { // a Kafka client knows no limit

@@ -25,6 +25,7 @@ type Service struct {
 	source  tap.Source
 	env     ext.Env
 	process uint64
+	suspect chan struct{} // holds a token while a record of a suspect partition is handled
 
 	consumers                                          atomic.Int64
 	records, commits, skipped, revoked, lost, expelled atomic.Uint64
@@ -36,7 +37,7 @@ type Service struct {
 // closed. Every node of the cluster must have exactly one.
 func NewService(m *topic.Manager) *Service {
 	source := m.Internals()
-	s := &Service{topics: m, source: source, env: source.Env(), process: source.Env().Rand()}
+	s := &Service{topics: m, source: source, env: source.Env(), process: source.Env().Rand(), suspect: make(chan struct{}, 1)}
 	s.handled.Deleted = func(name string) bool { return ext.TopicDeleted(s.env.Meta, name) }
 	source.Serve(ext.Groups, func(l ext.Leader) ext.Server {
 		return &coordinator{Service: s, leader: l, rosters: map[string]*roster{}}

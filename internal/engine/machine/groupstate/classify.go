@@ -14,7 +14,7 @@ func Classify(n *permit.Needs, p ext.Partition, request []byte) {
 	}
 	n.Coordinator(p.Incarnation)
 	switch r.Op {
-	case OpJoin, OpLeave, OpCommit, OpHeartbeat:
+	case OpJoin, OpLeave, OpCommit, OpMark, OpHeartbeat:
 		// A member commits only for the partitions of the topics that it has joined with.
 		n.Group(auth.Read, r.Group)
 		for _, id := range r.Member.Topics {

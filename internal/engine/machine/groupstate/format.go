@@ -3,9 +3,9 @@ package groupstate
 import (
 	"bytes"
 	"encoding/binary"
-	"maps"
 	"math"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/stelelog/stele/internal/codec"
@@ -40,10 +40,16 @@ import (
 //	  erase      revision | [topic]
 //	  publish    id or 0 | member | roster | [incarnation(16)]
 //	  seek       revision | [topic]
+//	  mark       id | one element of a commit | mark(1)
 //
 //	response   version(1) | has group(1) | group, if so | [fenced] | [name]
 //
 // From cluster version 9, a history may precede a state, and a ticket a request; see package once.
+//
+// From cluster version 12, a state continues for each slot that is busy or has crashes, and the response
+// to a mark with the number of crashes, unless that is 0:
+//
+//	marked slot  its number among all slots of the state | crashes | busy(1)
 //
 // A state or response has version 2 if and only if one of its groups has Kafka membership (a
 // roster) or commit metadata. An annex then follows each group:
@@ -133,7 +139,7 @@ func appendSlot(b []byte, s Slot) []byte {
 }
 
 func readSlot(d *codec.Decoder) Slot {
-	return Slot{readIndex(d), MemberID(d.Uvarint()), MemberID(d.Uvarint()), Revision(d.Uvarint()), ext.ReadPosition(d), ""}
+	return Slot{readIndex(d), MemberID(d.Uvarint()), MemberID(d.Uvarint()), Revision(d.Uvarint()), ext.ReadPosition(d), "", 0, false}
 }
 
 func appendTopic(b []byte, t Topic) []byte {
@@ -237,11 +243,11 @@ func readCommit(d *codec.Decoder) Commit {
 
 // Append implements ext.Machine.
 func (s *State) Append(b []byte) []byte {
-	v := versionOf(slices.Collect(s.Groups())...)
+	groups := slices.SortedFunc(s.Groups(), func(a, b *Group) int { return strings.Compare(a.Name, b.Name) })
+	v := versionOf(groups...)
 	b = appendUint(append(s.History.Append(b), v), s.revision)
-	return appendList(b, slices.Sorted(maps.Keys(s.groups)), func(b []byte, name string) []byte {
-		return appendGroup(b, s.groups[name], v)
-	})
+	b = appendList(b, groups, func(b []byte, g *Group) []byte { return appendGroup(b, g, v) })
+	return appendMarks(b, groups)
 }
 
 // Decode is the ext.Decoder of a *State.
@@ -257,6 +263,7 @@ func Decode(b []byte) (ext.Machine, error) {
 	s.revision = Revision(d.Uvarint())
 	groups := readList(&d, func(d *codec.Decoder) *Group { return readGroup(d, v) })
 	checkVersion(&d, v, groups...)
+	readMarks(&d, groups)
 
 	for i, g := range groups {
 		if i > 0 && groups[i-1].Name >= g.Name {
@@ -279,6 +286,8 @@ func (r Request) Encode() []byte {
 		b = appendUint(b, r.ID)
 	case OpCommit:
 		b = appendList(appendUint(b, r.ID), r.Commits, appendCommit)
+	case OpMark:
+		b = append(appendCommit(appendUint(b, r.ID), r.Commits[0]), byte(r.Mark))
 	case OpStore:
 		b = appendList(appendUint(b, r.ID), r.Topics, appendAnnotated)
 	case OpRestore:
@@ -327,6 +336,13 @@ func DecodeRequest(b []byte) (Request, error) {
 	case OpCommit:
 		r.ID = readID(&d)
 		r.Commits = readList(&d, readCommit)
+	case OpMark:
+		r.ID = readID(&d)
+		r.Commits = []Commit{readCommit(&d)}
+		r.Mark = Mark(d.Byte())
+		if r.Mark < MarkBegin || r.Mark > MarkSuspect || r.Commits[0].Release {
+			d.Failf("invalid mark %d", r.Mark)
+		}
 	case OpStore:
 		r.ID = MemberID(d.Uvarint())
 		r.Topics = readList(&d, readAnnotated)
@@ -378,7 +394,11 @@ func (r Response) Encode() []byte {
 	if r.Group != nil {
 		b = appendGroup(b, r.Group, v)
 	}
-	return appendList(appendList(b, r.Fenced, appendUint), r.Names, codec.AppendBytes)
+	b = appendList(appendList(b, r.Fenced, appendUint), r.Names, codec.AppendBytes)
+	if r.Crashes > 0 {
+		b = appendUint(b, r.Crashes)
+	}
+	return b
 }
 
 // DecodeResponse reverses Response.Encode.
@@ -391,5 +411,10 @@ func DecodeResponse(b []byte) (r Response, err error) {
 	checkVersion(&d, v, r.Group)
 	r.Fenced = readList(&d, (*codec.Decoder).Uvarint32)
 	r.Names = readList(&d, readGroupName)
+	if d.Len() > 0 {
+		if r.Crashes = d.Uvarint32(); r.Crashes == 0 {
+			d.Failf("0 crashes")
+		}
+	}
 	return r, d.End()
 }

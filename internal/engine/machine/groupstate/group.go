@@ -79,6 +79,10 @@ type Slot struct {
 	Grant    Revision // when Owner received the partition; 0 without an owner
 	Position ext.Position
 	Metadata string // committed with Position
+
+	// See crashes.go. Responses leave these out.
+	Crashes uint32 // at Position
+	Busy    bool
 }
 
 // Committed reports whether anything was committed to s.
@@ -87,6 +91,8 @@ func (s Slot) Committed() bool { return !s.Position.IsOldest() || s.Metadata != 
 func (s *Slot) move(to ext.Position, metadata string) {
 	s.Position = to
 	s.Metadata = metadata
+	s.Crashes = 0
+	s.Busy = false
 }
 
 // Member returns a member, or nil. g may be nil.
@@ -221,6 +227,11 @@ func (t *Topic) grow(n uint32) {
 // grant makes the member that should consume the partition (Target), if any, its owner as of
 // revision r. The previous owner loses it.
 func (s *Slot) grant(r Revision) {
+	if s.Busy {
+		s.Crashes = min(s.Crashes+1, maxCrashes)
+		s.Busy = false
+	}
+
 	s.Owner = s.Target
 	s.Grant = 0
 	if s.Owner != 0 {

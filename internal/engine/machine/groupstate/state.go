@@ -52,11 +52,14 @@ const (
 
 	// This needs cluster version 6.
 	OpSeek Op = 19 // OpReset that keeps native members, and renews their grants
+
+	// This needs cluster version 12.
+	OpMark Op = 20 // OpCommit for one partition, without a release, that then gives it a Mark
 )
 
 // MaxTopics returns the number of topics that op may carry, and let a group grow to.
 func (op Op) MaxTopics() int {
-	if op >= OpStore && op != OpSeek {
+	if op >= OpStore && op != OpSeek && op != OpMark {
 		return MaxHeldTopics
 	}
 	return MaxTopics
@@ -81,6 +84,7 @@ type Request struct {
 	Member     Member
 	Topics     []Topic
 	Commits    []Commit
+	Mark       Mark
 	Topic      storage.Incarnation
 	Partitions uint32
 	Roster     *Roster
@@ -102,6 +106,8 @@ type Response struct {
 	Group  *Group   // nil if unknown (OpDescribe) or unchanged (OpHeartbeat)
 	Fenced []uint32 // indices of the Commits whose member had lost the partition
 	Names  []string
+
+	Crashes uint32 // at the position of an OpMark
 }
 
 // State holds the groups of one coordinator partition.
@@ -170,6 +176,8 @@ func (s *State) apply(r Request) (_ Response, err error) {
 	switch r.Op {
 	case OpCommit:
 		return Response{Fenced: s.commit(r)}, nil
+	case OpMark:
+		return s.mark(r), nil
 	case OpJoin:
 		err = s.join(r)
 	case OpLeave:
@@ -326,6 +334,7 @@ func (s *State) commit(r Request) (fenced []uint32) {
 			slot.move(c.Position, "")
 		}
 		if c.Release {
+			slot.Busy = false // its owner is alive
 			s.revise(g)
 			slot.grant(g.Revision)
 		}

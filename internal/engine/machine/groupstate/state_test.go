@@ -240,7 +240,7 @@ func TestFormat(t *testing.T) {
 }
 
 func FuzzFormat(f *testing.F) {
-	for _, b := range append(slices.Concat(transcript(), annexTranscript(), ticketTranscript()), forget(1).Encode(), seek(1, ext.Partition{}, 7).Encode(), summary.Encode()) {
+	for _, b := range append(slices.Concat(transcript(), annexTranscript(), ticketTranscript(), markTranscript()), forget(1).Encode(), seek(1, ext.Partition{}, 7).Encode(), summary.Encode()) {
 		f.Add(b)
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
