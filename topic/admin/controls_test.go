@@ -39,3 +39,22 @@ func TestConsolePausesAndCancels(t *testing.T) {
 		require.NotContains(h, page, "@daily")
 	})
 }
+
+func TestConsoleRetriesJobs(t *testing.T) {
+	withHost(t, func(h *host) {
+		h.populate()
+		const queue = "GET /console/queue?topic=emails&queue=sender&state=delayed"
+		_, page := h.do(queue+"&key=other", "Cookie: user=change")
+		require.Contains(h, page, ">Retry this key<")
+
+		_, page = h.do(queue, "Cookie: user=change")
+		buttons := regexp.MustCompile(`"do\?([^"]*retryJobs[^"]*)"`).FindAllStringSubmatch(page, -1)
+		require.Len(h, buttons, 2, "for all jobs, and for the one that is delayed")
+		status, page := h.do("POST /console/do "+html.UnescapeString(buttons[1][1]),
+			"Cookie: user=change", "Origin: http://localhost", "Content-Type: application/x-www-form-urlencoded")
+		require.Equal(h, 200, status, page)
+
+		_, page = h.do(queue, "Cookie: user=change")
+		require.NotContains(h, page, ">Retry<")
+	})
+}

@@ -99,6 +99,17 @@ func TestOperateAService(t *testing.T) {
 	receipt, _ := messages[0].Receipt.MarshalText()
 	expect("queue snooze -for 1h -receipts "+string(receipt)+q, "0 $")
 	expect("queue jobs -state delayed"+q, "0 PARTITION .* 0 3 0 2")
+	expect("queue jobs"+q, "0 PARTITION .* 0 3 0 2")
+	expect("queue jobs -key k -json"+q, `0 .*"offset":3,.*"state":"delayed"`)
+	expect("queue jobs -key other"+q, "0 PARTITION .* VALUE$")
+	expect("queue retry -offset 3"+q, "[12] .*give partition and offset")
+	expect("queue retry -key other"+q, "0 ended the delay of 0 jobs of q$")
+	for _, jobs := range []string{" -key k", " -partition 0 -offset 3", ""} {
+		expect("queue retry"+jobs+q, "0 ended the delay of 1 job of q$")
+		messages, err = queue.Receive(f.Ctx, 1)
+		require.NoError(t, err)
+		require.NoError(t, queue.Snooze(f.Ctx, time.Hour, messages...))
+	}
 
 	store, err := kv.Open(f.Ctx, node, "s", kv.Config{})
 	require.NoError(t, err)

@@ -96,7 +96,7 @@ func (p *page) queue() {
 		p.load("listDeadLetters", append(p.from("topic", "queue", "all", "key", "error"), p.paging()...)...)
 	} else {
 		p.Query.Set("state", cmp.Or(state, string(stele.JobWaiting)))
-		p.load("listJobs", append(p.from("topic", "queue", "state"), p.paging()...)...)
+		p.load("listJobs", append(p.from("topic", "queue", "state", "key"), p.paging()...)...)
 	}
 }
 
