@@ -226,7 +226,7 @@ func (d *dispatcher) startLocked(t *task) {
 			w.started = max(w.started, t.record.Offset)
 			d.running++
 			if w.alone {
-				go d.workAlone(t)
+				go d.workAlone(t, k.crashes.searchUntil)
 			} else {
 				d.spawn(t, d.finished)
 			}
@@ -264,6 +264,9 @@ func (d *dispatcher) finish(t *task) {
 		d.unsettled++
 	} else {
 		d.running--
+	}
+	if t.window.alone && !t.processed {
+		d.endSearch(t)
 	}
 	if !d.postpone(t) {
 		d.settle(t)

@@ -3,11 +3,13 @@ package group
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/engine/deliver/fetch"
 	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/internal/engine/machine/groupstate"
 	"github.com/stelelog/stele/internal/since"
@@ -23,6 +25,9 @@ const (
 	searchTime = time.Minute
 	// markPatience bounds the wait for a mark that the group can do without.
 	markPatience = time.Second
+	// fatalCrashes is the number of crashes in one record's handler after which it is given up. It is not MaxAttempts,
+	// which may be 1, because a consumer that is cut off, or whose node closes, counts as a crash too.
+	fatalCrashes = 5
 )
 
 var errCrashed = errors.New("the consumer died or was cut off each time that it handled the record, as when the record crashes its process")
@@ -65,39 +70,68 @@ func (d *dispatcher) endCrashWatches() {
 	claims := d.claimsLocked((*claim).owned)
 	d.mu.Unlock()
 
-	for _, k := range claims {
-		if w := k.crashes; w.busy && !w.at.Before(d.processed(k)) {
-			d.mark(ctx, k, w.at, groupstate.MarkIdle)
-		}
+	claims = slices.DeleteFunc(claims, func(k *claim) bool {
+		w := k.crashes
 		k.crashes = crashWatch{}
-	}
+		return !w.busy || w.at.Before(d.processed(k))
+	})
+	fetch.Gather(len(claims), func(i int) { d.mark(ctx, claims[i], d.processed(claims[i]), groupstate.MarkIdle) })
+}
+
+// endSearch lets the other records of a partition run, once the one that ran alone has failed without a crash.
+// Its retries may take hours.
+func (d *dispatcher) endSearch(t *task) {
+	k := claimOf(&t.record)
+	k.crashes.searchUntil = time.Time{}
+	t.window.alone = false
+
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.updateLocked(k, t.window)
 }
 
 // workAlone is the goroutine of a task in a suspect partition. All earlier records of the partition are processed.
-func (d *dispatcher) workAlone(t *task) {
-	defer func() { d.finished <- t }()
+// It keeps the other suspect partitions waiting only until the search ends.
+func (d *dispatcher) workAlone(t *task, searchUntil time.Time) {
 	ctx := t.window.ctx
 	k := claimOf(&t.record)
-	before := d.processed(k)
+	at := d.processed(k)
 	after := deliveryOf(&t.record).After
+	log := d.log.With(zap.Stringer("partition", k.name()), zap.Int64("offset", int64(t.record.Offset)))
 
 	select {
 	case d.service.suspect <- struct{}{}:
 	case <-ctx.Done():
+		d.finished <- t
 		return
 	}
 
-	attempts := int(d.mark(ctx, k, before, groupstate.MarkAttempt)) - groupstate.SuspectCrashes
-	exhausted := attempts >= d.cfg.MaxAttempts
-	if !exhausted && ctx.Err() == nil {
-		finished := make(chan *task, 1)
+	left := time.Until(searchUntil)
+	if left <= 0 {
+		<-d.service.suspect
+		d.spawn(t, d.finished)
+		return
+	}
+	defer func() { d.finished <- t }()
+
+	crashes := int(d.mark(ctx, k, at, groupstate.MarkAttempt)) - groupstate.SuspectCrashes
+	fatal := crashes >= fatalCrashes
+	finished := make(chan *task, 1)
+	running := false
+	if !fatal && ctx.Err() == nil {
 		d.spawn(t, finished)
-		<-finished
+		timer := time.NewTimer(left)
+		defer timer.Stop()
+
+		select {
+		case <-finished:
+		case <-timer.C:
+			running = true
+		}
 	}
 
 	// The mark must be gone before the record of another partition can end the process.
-	at := before
-	if t.processed {
+	if !running && t.processed {
 		at = after
 	}
 	storing, cancel := d.withGrace(ctx, d.cfg.SessionTimeout)
@@ -105,9 +139,11 @@ func (d *dispatcher) workAlone(t *task) {
 	d.mark(storing, k, at, groupstate.MarkIdle)
 	<-d.service.suspect
 
-	if exhausted {
-		log := d.log.With(zap.Stringer("partition", k.name()), zap.Int64("offset", int64(t.record.Offset)))
-		if t.processed = d.setAside(ctx, log, &t.record, failure{cause: errCrashed, attempts: attempts}); t.processed {
+	switch {
+	case running:
+		<-finished
+	case fatal:
+		if t.processed = d.setAside(ctx, log, &t.record, failure{cause: errCrashed, attempts: crashes}); t.processed {
 			d.mark(ctx, k, after, groupstate.MarkSuspect)
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -83,6 +84,61 @@ func TestRunGetsPastARecordThatCrashesItsProcess(t *testing.T) {
 			})
 		})
 	}
+}
+
+// crashTwice makes the partitions that have records suspect.
+func (f *fixture) crashTwice() {
+	for range 2 {
+		f.runProcess(16, 64, func(ctx context.Context, _ stele.ConsumerRecord, crash func()) error {
+			testcluster.SleepIn(ctx, 100*time.Millisecond)
+			crash()
+			<-ctx.Done()
+			return ctx.Err()
+		})
+	}
+	time.Sleep(2 * time.Second)
+}
+
+func TestARecordThatFailsEndsTheSearchForACrash(t *testing.T) {
+	run(t, 1, 1, func(t *testing.T, f *fixture) {
+		f.createTopic("dead", stele.TopicConfig{})
+		f.Write("orders", 0, make([]stele.Record, 16)...)
+		f.crashTwice()
+
+		var handled atomic.Int32
+		c := f.start(stele.ConsumerConfig{DeadLetter: "dead", Concurrency: 4, MaxAttempts: 100}, func(_ context.Context, r stele.ConsumerRecord, _ int) error {
+			if r.Offset == 0 {
+				return errTransient
+			}
+			handled.Add(1)
+			return nil
+		})
+		time.Sleep(5 * time.Second)
+		require.EqualValues(t, 15, handled.Load())
+		_ = c.stop()
+	})
+}
+
+func TestASlowRecordHoldsUpOtherPartitionsOnlyDuringTheSearch(t *testing.T) {
+	run(t, 1, 4, func(t *testing.T, f *fixture) {
+		f.createTopic("dead", stele.TopicConfig{})
+		for p := range uint32(4) {
+			f.Write("orders", p, stele.Record{})
+		}
+		f.crashTwice()
+
+		var started atomic.Int32
+		c := f.start(stele.ConsumerConfig{DeadLetter: "dead", Concurrency: 4}, func(ctx context.Context, _ stele.ConsumerRecord, _ int) error {
+			started.Add(1)
+			<-ctx.Done()
+			return ctx.Err()
+		})
+		time.Sleep(50 * time.Second)
+		require.EqualValues(t, 1, started.Load())
+		time.Sleep(15 * time.Second)
+		require.EqualValues(t, 4, started.Load())
+		_ = c.stop()
+	})
 }
 
 func TestUnrelatedCrashesAndDeploysKeepTheConcurrency(t *testing.T) {
