@@ -17,8 +17,12 @@ import (
 // a partition. Once those are removed, its offset is out of range, and its next start skips to the newest record.
 // The listener that takes a client past such records therefore commits past them, for every group that is there.
 
-// commitDelay is how long after its last record a client may still commit. It is twice the usual interval.
-const commitDelay = 10 * time.Second
+// A client commits its last record only once it has handled it. So the groups are checked again, at intervals that grow
+// from commitDelay, until the gap is gapMemory old.
+const (
+	commitDelay = 10 * time.Second
+	gapMemory   = 24 * time.Hour
+)
 
 // A gap is a run of redriven records that a fetch has passed over.
 type gap struct {
@@ -82,23 +86,31 @@ func (s *gaps) last() map[ext.Partition]gap {
 	return last
 }
 
-// forget removes the gaps that were last seen up to a time, and reports whether any remain.
-func (s *gaps) forget(upTo time.Time) bool {
+// forget removes the gaps that need no check after one at a time. It returns the time until the next check, or 0 if
+// no gap remains.
+func (s *gaps) forget(checked time.Time) (wait time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	maps.DeleteFunc(s.byPartition, func(_ ext.Partition, g gap) bool { return !g.seen.After(upTo) })
-	return len(s.byPartition) > 0
+	for p, g := range s.byPartition {
+		age := checked.Sub(g.seen)
+		if age >= gapMemory || (!g.isLast && age >= commitDelay) {
+			delete(s.byPartition, p)
+		} else if next := max(age/2, commitDelay); wait == 0 || next < wait {
+			wait = next
+		}
+	}
+	return wait
 }
 
-// closeGaps commits past each gap when it is seen, and again once the clients have committed their last records.
+// closeGaps commits past each gap when it is seen, and again as the clients commit their last records.
 func (s *server) closeGaps() {
 	clock.Loop(s.lifetime, s.gaps.wake, func() clock.Wake {
 		began := time.Now()
-		if err := s.coordinator.commitPast(s.gaps.last()); err != nil || s.gaps.forget(began.Add(-commitDelay)) {
+		if err := s.coordinator.commitPast(s.gaps.last()); err != nil {
 			return clock.Wake{On: s.gaps.wake, After: commitDelay}
 		}
-		return clock.Wake{On: s.gaps.wake}
+		return clock.Wake{On: s.gaps.wake, After: s.gaps.forget(began)}
 	})
 }
 

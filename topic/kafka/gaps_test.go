@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/internal/testkit/feature"
 )
 
@@ -31,16 +32,11 @@ func TestAGroupIsCommittedPastTheRedrivenRecordsAtTheEnd(t *testing.T) {
 		// This client commits its last record only after retention has removed the gap.
 		require.NoError(t, f.Current().DeleteQueue(f.ctx, "t", "q"))
 		require.NoError(t, f.Current().DeleteRecords(f.ctx, stele.TopicPartition{Topic: "t"}, 4))
-		time.Sleep(commitDelay / 2)
+		time.Sleep(time.Minute)
 		require.Zero(t, outside.store("late", "t", 2, ""))
-		time.Sleep(commitDelay)
+		time.Sleep(time.Minute / 2)
 		require.Equal(t, []any{4, ""}, outside.offsets("late")["t"])
 		require.Equal(t, []any{1, ""}, outside.offsets("behind")["t"], "it has lost a record, and its client must learn that")
-
-		// The listener has forgotten the gap, so it no longer looks at the groups.
-		require.Zero(t, outside.store("late", "t", 2, ""))
-		time.Sleep(2 * commitDelay)
-		require.Equal(t, []any{2, ""}, outside.offsets("late")["t"])
 	})
 }
 
@@ -54,4 +50,20 @@ func TestAGapGrowsOnlyByTheGapsThatItTouches(t *testing.T) {
 	} {
 		require.Equal(t, c.want, c.seen.after(old), "%+v", c.seen)
 	}
+}
+
+func TestAGapIsCheckedLessAndLessOften(t *testing.T) {
+	seen := time.Now()
+	s := newGaps()
+	s.add(ext.Partition{}, gap{end: 1, isLast: true, seen: seen})
+
+	var age time.Duration
+	checks := 0
+	for wait := s.forget(seen); wait > 0; wait = s.forget(seen.Add(age)) {
+		age += wait
+		checks++
+	}
+	require.GreaterOrEqual(t, age, gapMemory)
+	require.Less(t, checks, 25)
+	require.Empty(t, s.last())
 }
