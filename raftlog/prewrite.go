@@ -20,6 +20,7 @@ type prewriter struct {
 	allowed   func(data []byte) bool // GroupOptions.Prewrite
 	held      []heldAppend           // not empty only while a Prewrite runs for the first of them
 	busyUntil int                    // tick
+	barrier   Index                  // the end of the last frame that allowed has rejected
 }
 
 // heldAppend is an Append that has not been added to a journal round yet.
@@ -31,7 +32,7 @@ type heldAppend struct {
 // queueAppend adds an Append to the next journal round, or holds it for a Prewrite.
 func (l *loop) queueAppend(g *Group, a *Append) {
 	w := &g.loop.prewriter
-	if w.allowed != nil && isPipelined(&a.Frame) {
+	if w.allowed != nil && w.showsLoad(&a.Frame) {
 		w.busyUntil = l.ticks + l.h.cfg.ElectionTicks
 	}
 
@@ -46,6 +47,16 @@ func (l *loop) queueAppend(g *Group, a *Append) {
 	if len(w.held) == 1 {
 		l.advancePrewrites(g)
 	}
+}
+
+// showsLoad reports whether f shows that the group's writers do not wait for each entry. It must see every frame.
+func (w *prewriter) showsLoad(f *storage.Frame) bool {
+	if !w.allows(f.Entries) {
+		w.barrier = f.Entries[len(f.Entries)-1].Index
+	}
+
+	// An entry that the leader adds by itself, as to start a segment, overlaps with that of a single writer too.
+	return f.Hard.Commit >= w.barrier && isPipelined(f)
 }
 
 // afterAppends calls f on the loop when the Appends of g so far are durable or have failed.
