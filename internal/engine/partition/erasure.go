@@ -67,10 +67,41 @@ func (p *Partition) ageOf(stamp int64) time.Duration {
 // CommandAge returns for how long the log of a state machine has held more than the markers of two snapshots, or 0.
 func (p *Partition) CommandAge() (time.Duration, error) {
 	first := p.group.Log().StartOffset()
-	if first > 0 {
-		first += 2
+
+	// A trim leaves two markers, or only one if the log was compacted.
+	for end := min(first+2, p.group.Log().NextOffset()); first > 0 && first < end; first++ {
+		isMarker, err := p.isMarker(first)
+		if err != nil {
+			return 0, err
+		}
+		if !isMarker {
+			break
+		}
 	}
 	return p.RecordAge(first)
+}
+
+// isMarker reports whether a record of a state machine's log commits a snapshot or a load. The second byte of its key
+// says so; see the formats of package rsm.
+func (p *Partition) isMarker(at storage.Offset) (bool, error) {
+	const marker, load = 2, 5
+
+	f := Fetched{Next: at, HighWatermark: p.group.Log().NextOffset()}
+	if err := p.read(&f, 1); err != nil {
+		return false, err
+	}
+	b, _, err := batch.Read(f.Data)
+	if err != nil {
+		return false, err
+	}
+
+	var records batch.Records
+	for records.Reset(b); records.Next(); {
+		if key := records.Record().Key; records.Offset() == at {
+			return len(key) > 1 && (key[1] == marker || key[1] == load), nil
+		}
+	}
+	return false, records.Err()
 }
 
 // UncompactedAge returns the age of the first record that no compaction pass has covered, or 0.
