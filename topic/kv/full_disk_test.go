@@ -113,10 +113,24 @@ func TestAKeyIsNotServedLongAfterItsExpiry(t *testing.T) {
 		require.ErrorContains(f, err, "has expired")
 		require.Equal(f, stele.OutcomeRetry, stele.OutcomeOf(err))
 		f.OK(s.Get(f.Ctx, "lasting"))
+		f.OK(s.List(f.Ctx, "", kv.ListConfig{}))
 
 		f.FreeDisk(0)
 		require.ErrorIs(f, errOf(s.Get(f.Ctx, "expiring")), kv.ErrNotFound)
 	}, func(cfg *stele.Config) { cfg.MaxVersion = 11 })
+}
+
+func TestStaleReadsServeAnOverdueKeyWithoutAMajority(t *testing.T) {
+	feature.Run(t, 3, func(f *feature.Fixture) {
+		s := open(f.TB.(*testing.T), f.Node(0), kv.Config{StaleReads: true})
+		s.commit(kv.Put("expiring", nil).WithTTL(15 * time.Second))
+		virtual.Sleep(10 * time.Second)
+		f.Kill(1)
+		f.Kill(2)
+
+		virtual.Sleep(90 * time.Second)
+		f.OK(s.Get(f.Within(5*time.Second), "expiring"))
+	})
 }
 
 // withDefaultSegments runs test with a cluster whose segments are larger than its stores.

@@ -38,7 +38,7 @@ func (s *store) Query(ctx context.Context, request []byte) ([]byte, error) {
 
 	if slices.ContainsFunc(r.Items, func(it Item) bool { return it.Expiry != 0 }) {
 		if err == nil && q.Type != RequestWatch {
-			err = s.checkExpiry(r.Items)
+			err = s.checkExpiry(r.Items, q.Type == RequestGet || q.Type == RequestGetMany)
 		}
 
 		// Expiries are stored in steady time, and returned as times of day. 0 would mean none.
