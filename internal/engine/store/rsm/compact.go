@@ -16,11 +16,12 @@ import (
 )
 
 // The topic of a busy store holds two snapshots, the commands since the older one, and the rest of the segments in which
-// those begin. Only further commands would replace all that. So when a store is at rest, or a disk is full, the leader of
+// those begin. Only further commands would replace all that. So when a store is at rest, or full disks refuse its writes, the leader of
 // the commands compacts the topic if it is much larger than the store:
 //
 //	1  It trims both partitions to the last snapshot. That needs no disk space.
-//	2  It starts new segments, takes a snapshot and trims to that one, if the snapshot fits. It may use the reserve.
+//	2  It starts new segments, takes a snapshot and trims to that one, if the snapshot fits. On a full disk it may use the
+//	   reserve. A node does this for one store at a time, because all of them would count on the same free space.
 //
 // No older snapshot is then left to fall back on, so the leader reads a snapshot back before it trims to it. The host's
 // machines are never compacted, because their other builds may need the older snapshot.
@@ -34,6 +35,9 @@ const (
 	// A compaction frees at least restGain bytes, or fullGain on a full disk.
 	restGain = 24 << 20
 	fullGain = 2 << 20
+	// restShare is the number of free bytes that a compaction at rest needs for each byte that it writes. The other
+	// nodes may compact at the same time, or have less room.
+	restShare = 4
 	// removalDelay is the time after a trim within which retention removes the segments.
 	removalDelay = 12 * time.Second
 )
@@ -63,9 +67,15 @@ func (p prospect) improvesOn(old prospect) bool {
 	return p.estimate < p.limit && (moreRoom || p.estimate < old.estimate/4*3)
 }
 
+// A compaction is what the leader remembers between the steps.
+type compaction struct {
+	measured  prospect // the last one for which it has measured a snapshot
+	untrimmed bool     // the last trim has failed, perhaps only in the partition of the snapshots
+}
+
 // compactLog compacts the topic whenever that is due, until ctx ends.
 func (r *Replica[R]) compactLog(ctx context.Context) {
-	var measured prospect
+	var c compaction
 	var pause time.Duration
 	before := r.progress()
 	checked := time.Now()
@@ -82,13 +92,13 @@ func (r *Replica[R]) compactLog(ctx context.Context) {
 			before = now
 			checked = time.Now()
 		}
-		full := r.log.OnFullDisk()
+		full := r.log.lacksMajorityWithRoom()
 		if !full && !atRest {
 			continue
 		}
 
 		// A backup may hold the log for hours, which is no fault.
-		switch err := r.compactIfDue(ctx, full, &measured); {
+		switch err := r.compactIfDue(ctx, full, &c); {
 		case err == nil:
 			pause = 0
 		case errors.Is(err, topic.ErrRecordsHeld):
@@ -100,9 +110,10 @@ func (r *Replica[R]) compactLog(ctx context.Context) {
 	}
 }
 
-// compactIfDue takes the next step of a compaction, if any. measured is the last prospect for which it has measured a snapshot.
-func (r *Replica[R]) compactIfDue(ctx context.Context, full bool, measured *prospect) error {
+// compactIfDue takes the next step of a compaction, if any.
+func (r *Replica[R]) compactIfDue(ctx context.Context, full bool, c *compaction) error {
 	l := r.log
+	measured := &c.measured
 	p := r.progress()
 	size, compressed := l.diskBytes(ctx)
 
@@ -122,15 +133,31 @@ func (r *Replica[R]) compactIfDue(ctx context.Context, full bool, measured *pros
 	}
 
 	// If a backup holds the log, this fails, and a further snapshot would only add to the topic.
-	if !l.startsAt(p.last) {
-		return r.trimToLast(ctx)
+	trim := func() error {
+		err := r.trimToLast(ctx)
+		c.untrimmed = err != nil
+		return err
+	}
+	if c.untrimmed || !l.startsAt(p.last) {
+		return trim()
+	}
+
+	select {
+	case r.compacting <- struct{}{}:
+		defer func() { <-r.compacting }()
+	case <-ctx.Done():
+		return ctx.Err()
 	}
 
 	room, err := l.host.Room()
 	if err != nil {
 		return err
 	}
-	next.limit = min(next.limit, max(room.Free, room.Removals))
+	if full {
+		next.limit = min(next.limit, max(room.Free, room.Removals))
+	} else {
+		next.limit = min(next.limit, room.Free/restShare)
+	}
 	measured.limit = min(measured.limit, next.limit)
 	if !next.improvesOn(*measured) {
 		return nil
@@ -147,7 +174,7 @@ func (r *Replica[R]) compactIfDue(ctx context.Context, full bool, measured *pros
 
 	// A snapshot that cannot be finished in the reserve must not begin to use it.
 	writing := ctx
-	if bytes <= room.Removals {
+	if full && bytes <= room.Removals {
 		writing, _ = l.AsRemoval(ctx)
 	}
 	if err := r.snapshotInNewSegments(writing); err != nil {
@@ -162,7 +189,7 @@ func (r *Replica[R]) compactIfDue(ctx context.Context, full bool, measured *pros
 	}
 	*measured = next
 
-	return r.trimToLast(ctx)
+	return trim()
 }
 
 // diskBytes returns the size of the topic on one replica of each partition. If this node has no replica of the

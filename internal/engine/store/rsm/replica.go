@@ -34,6 +34,9 @@ type Config struct {
 	// HostFormat says that the host defines the format of snapshots. No cluster version then ensures that
 	// all nodes can read what this one writes.
 	HostFormat bool
+	// Compacting has room for one value, and is shared by the replicas of a node. If it is nil, the topic is
+	// never compacted; see compact.go.
+	Compacting chan struct{}
 }
 
 // A Replica applies a log to a Machine on one node. It is safe for concurrent use.
@@ -58,6 +61,7 @@ type Replica[R any] struct {
 	snapshotWake chan struct{}
 	loadWake     chan struct{} // a load has begun or failed
 	snapshotting chan struct{} // has a value while a snapshot is written
+	compacting   chan struct{} // see Config.Compacting
 
 	snapshots, snapshotFailures, restores atomic.Uint64
 
@@ -117,6 +121,7 @@ func Start[R any](l *Log, m Machine[R], cfg Config) *Replica[R] {
 		serve:         cfg.Serve,
 		snapshotBytes: cmp.Or(cfg.SnapshotBytes, 8<<20),
 		hostFormat:    cfg.HostFormat,
+		compacting:    cfg.Compacting,
 		session:       l.env.Rand() | 1,
 		logger:        l.env.Logger.With(zap.String("topic", l.topic.Name)),
 		done:          make(chan struct{}),
@@ -220,7 +225,7 @@ func (r *Replica[R]) beginService(ctx context.Context) (end func()) {
 	s.calls.Go(func() { r.takeSnapshots(lifetime) })
 	s.calls.Go(func() { r.eraseLog(lifetime) })
 	s.calls.Go(func() { r.cleanUpLoads(lifetime) })
-	if !r.hostFormat {
+	if r.compacting != nil {
 		s.calls.Go(func() { r.compactLog(lifetime) })
 	}
 	if r.serve != nil {

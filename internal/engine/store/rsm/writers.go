@@ -55,12 +55,26 @@ func (l *Log) AsRemoval(ctx context.Context) (context.Context, bool) {
 
 // OnFullDisk reports whether a replica of the log is known to be on a full disk.
 func (l *Log) OnFullDisk() bool {
+	return l.anyPartition(func(full, _ int) bool { return full > 0 })
+}
+
+// lacksMajorityWithRoom reports whether so many replicas are on full disks that the log refuses writes.
+func (l *Log) lacksMajorityWithRoom() bool {
+	return l.anyPartition(func(full, replicas int) bool { return 2*full >= replicas })
+}
+
+// anyPartition reports whether f holds for a partition, given its numbers of replicas on full disks and in all.
+func (l *Log) anyPartition(f func(full, replicas int) bool) bool {
 	t, _ := l.env.Meta.TopicByIncarnation(l.topic.Incarnation) // an unknown topic has no partitions
-	isFull := func(a metastore.Assignment) bool {
-		m, _ := l.env.Meta.Member(a.Node)
-		return m.Liveness.Impairment == metastore.DiskFull
-	}
-	return slices.ContainsFunc(t.Partitions, func(p metastore.Partition) bool { return slices.ContainsFunc(p.Replicas, isFull) })
+	return slices.ContainsFunc(t.Partitions, func(p metastore.Partition) bool {
+		full := 0
+		for _, a := range p.Replicas {
+			if m, _ := l.env.Meta.Member(a.Node); m.Liveness.Impairment == metastore.DiskFull {
+				full++
+			}
+		}
+		return f(full, len(p.Replicas))
+	})
 }
 
 // A writer is a producer of a Log.

@@ -55,7 +55,8 @@ type Service struct {
 	results *resultBudget
 	spread  int // varies the order in which nodes try replicas
 
-	deadline sharedDeadline
+	deadline   sharedDeadline
+	compacting chan struct{} // see rsm.Config
 
 	mu      sync.Mutex
 	handles map[storage.Incarnation]*Handle
@@ -76,6 +77,8 @@ func NewService(m *topic.Manager, cfg Config) *Service {
 		results: newResultBudget(cfg.ResultBytes),
 		handles: map[storage.Incarnation]*Handle{},
 		tracked: map[*func() status.Machine]bool{},
+
+		compacting: make(chan struct{}, 1),
 	}
 	host.ServeStores(s.handleRequest)
 	host.ServeOutputs(s.deliverOutputs)

@@ -151,7 +151,7 @@ func (w *worker) runCopy() error {
 
 	c := &localCopy{store: s.results.newRecorder(store)}
 	defer s.results.forget(c.store)
-	c.replica = rsm.Start(w.log, c.store, rsm.Config{SnapshotBytes: s.cfg.SnapshotBytes, Serve: store.Run})
+	c.replica = rsm.Start(w.log, c.store, rsm.Config{SnapshotBytes: s.cfg.SnapshotBytes, Serve: store.Run, Compacting: s.compacting})
 	w.current.Store(c)
 	defer w.current.Store(nil)
 	defer context.AfterFunc(lifetime, replicaOf(c).Stop)()
