@@ -98,7 +98,7 @@ func TestARefusalOfARequestIDIsFinal(t *testing.T) {
 
 func TestARequestIDKeepsTheRulesOfItsCommand(t *testing.T) {
 	ticket := once.NewTicket(7, 1)
-	require.False(t, essential(encodeCommand(identified{ticket, allocateProducer{Name: "billing"}})))
+	require.True(t, essential(encodeCommand(identified{ticket, allocateProducer{Name: "billing"}})))
 	require.Equal(t, changesDeparture, rulesOf(encodeCommand(identified{ticket, setDeparture{}})).effect)
 
 	_, err := decodeCommand(encodeCommand(identified{ticket, identified{ticket, setDeparture{}}}), NewestCommand)
