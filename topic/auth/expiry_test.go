@@ -34,7 +34,7 @@ func TestAUserWhoMayOnlyWriteRevivesNoKey(t *testing.T) {
 		c.authorize(func(_ context.Context, a auth.Access) bool { return a.Operation == auth.Write })
 		time.Sleep(time.Second)
 		_, err := store.Update(c.Ctx, "k", nil, revision)
-		require.ErrorContains(t, err, "about to be deleted")
+		require.ErrorContains(t, err, "has not deleted it yet")
 		require.Equal(t, stele.OutcomeRetry, stele.OutcomeOf(err))
 
 		time.Sleep(5 * time.Minute) // until a single node counts its downtime
