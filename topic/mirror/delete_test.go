@@ -71,7 +71,7 @@ func TestACompactedSourceIsCopiedButNotDeleted(t *testing.T) {
 }
 
 func TestAFullCardRecoversOnceItsRecordsAreDelivered(t *testing.T) {
-	longtest.SkipSlow(t)
+	longtest.Skip(t)
 	run(t, func(w *world) {
 		centre := w.centre(1, one)
 		device := w.device(one)

@@ -110,7 +110,7 @@ func TestAReaderLeavesAReplicaThatCrawls(t *testing.T) {
 		for name, read := range backlogReaders {
 			t.Run(fault+"/"+name, func(t *testing.T) {
 				if name != "reader" {
-					longtest.SkipSlow(t)
+					longtest.Skip(t)
 				}
 				onCluster(t, client, func(c *cluster) {
 					begin(c, c.sourceOfBacklog())

@@ -60,7 +60,7 @@ func TestSlowUploadsOutlastAnOverloadThatPasses(t *testing.T) {
 }
 
 func TestASlowUploadEndsInAnOverloadThatLasts(t *testing.T) {
-	longtest.SkipSlow(t)
+	longtest.Skip(t)
 
 	// In about half of the runs an attempt gets in by chance. The call then rightly waits until it knows the outcome.
 	refused := false

@@ -37,7 +37,10 @@ func TestReleasedDirectoriesOpen(t *testing.T) {
 	for _, fixture := range fixtures {
 		for _, kind := range []string{"closed", "crashed"} {
 			t.Run(filepath.Base(fixture)+"/"+kind, func(t *testing.T) {
-				if kind == "closed" || !strings.Contains(fixture, lastRelease) {
+				switch isLast := strings.Contains(fixture, lastRelease); {
+				case kind == "closed" && !isLast: // the crashed directory has the same formats, and a journal to replay
+					longtest.Skip(t)
+				case kind == "closed" || !isLast:
 					longtest.SkipSlow(t)
 				}
 				synctest.Test(t, func(t *testing.T) {
