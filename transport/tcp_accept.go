@@ -2,6 +2,7 @@ package transport
 
 import (
 	"context"
+	"errors"
 	"net"
 	"sync"
 	"time"
@@ -73,7 +74,7 @@ func (t *TCP) handleInbound(waiting *pendingConns, st *pendingConn) {
 	}
 	if err != nil {
 		_ = st.raw.Close()
-		if t.ctx.Err() == nil {
+		if t.ctx.Err() == nil && !errors.Is(err, errGone) {
 			t.noteRefusal(st.raw.RemoteAddr(), err)
 		}
 		return

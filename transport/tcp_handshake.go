@@ -216,8 +216,14 @@ func (c *conn) admitInbound() error {
 
 	err = c.sendHandshake(msgWelcome, c.auth.sign(labelWelcome, c.t.self.Load().encoded))
 	c.auth = nil
-	return err
+	if err != nil {
+		return fmt.Errorf("%w: %w", errGone, err)
+	}
+	return nil
 }
+
+// errGone means that a dialer has hung up after it was admitted, as when its node stops. That is no refusal.
+var errGone = errors.New("transport: the dialer has gone")
 
 var (
 	errNoProof  = errors.New("peer offered no join secret, but this node requires one")
