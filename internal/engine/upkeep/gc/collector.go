@@ -191,7 +191,7 @@ func (c *Collector) Run() {
 func (c *Collector) pass(ctx context.Context, news bool) (again time.Duration, waiting bool) {
 	all, ends, err := c.candidates()
 	if err != nil {
-		if c.Env.Life.Err() == nil {
+		if c.Env.Life.Err() == nil && !errors.Is(err, raftlog.ErrClosed) { // a stop closes the raft groups first
 			c.Env.Logger.Warn("failed to list data for garbage collection", zap.Error(err))
 		}
 		return c.later(), false
