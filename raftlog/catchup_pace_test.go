@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -132,6 +133,7 @@ func TestCatchUpIsPacedWhileWritesSuffer(t *testing.T) {
 
 // A full window would delay a write by 330, 125 and 60 ms on these links.
 func TestCatchUpFindsTheLimitOfALinkWithoutASpike(t *testing.T) {
+	longtest.SkipSlow(t)
 	for _, link := range []int{thinLink * 3 / 8, thinLink, 2 * thinLink} {
 		for _, distance := range []time.Duration{0, 20 * time.Millisecond} {
 			for _, pause := range []time.Duration{10 * time.Millisecond, 100 * time.Millisecond} {

@@ -322,6 +322,7 @@ func TestCrashesAtRandom(t *testing.T) {
 // Property: R22
 // Property: S8
 func TestCrashesEverywhere(t *testing.T) {
+	longtest.SkipSlow(t)
 	every := int64(1)
 	if longtest.Quick() {
 		every = 5

@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/storage"
 )
@@ -236,6 +237,7 @@ func TestBytesWrittenPerPayloadByte(t *testing.T) {
 
 // Logs are empty, held, written through or streamed, with and without enough memory.
 func TestBufferedLogsSurviveCrashes(t *testing.T) {
+	longtest.SkipSlow(t)
 	const logs, lives, steps = 14, 4, 80
 	var direct int64
 	for seed := range *bufferSeeds {

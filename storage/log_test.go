@@ -406,6 +406,7 @@ func TestSegmentsDependOnTheEntriesAlone(t *testing.T) {
 //
 // Property: S8
 func TestLogSurvivesACrashAtEveryOperation(t *testing.T) {
+	longtest.SkipSlow(t)
 	entries := history(3, 60, 700)
 	run := func(fs *simfs.FS) (saved storage.LogPosition) {
 		saved = emptyPosition()

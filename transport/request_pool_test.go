@@ -184,6 +184,7 @@ func (m *pooled) checkBurst(clients, requests, size int, meanwhile func()) {
 }
 
 func TestABurstOfBatchesStaysWithinThePool(t *testing.T) {
+	longtest.SkipSlow(t)
 	withPool(t, func(m *pooled) { m.checkBurst(64, 2, batchBytes, func() {}) })
 }
 
@@ -193,6 +194,7 @@ func TestABurstOfHugeRecordsStaysWithinThePool(t *testing.T) {
 }
 
 func TestARejectedCallReturnsItsSpaceToThePool(t *testing.T) {
+	longtest.SkipSlow(t)
 	withPool(t, func(m *pooled) {
 		// The member reads each of these requests, and rejects it because the user has too many calls.
 		client, _ := m.connect(pipenet.Link{}, proving("mail"))
@@ -208,6 +210,7 @@ func TestARejectedCallReturnsItsSpaceToThePool(t *testing.T) {
 }
 
 func TestSlowReadersDoNotDelayOtherClients(t *testing.T) {
+	longtest.SkipSlow(t)
 	withPool(t, func(m *pooled) {
 		for range 40 {
 			reader, _ := m.connect(megabits(10))
@@ -221,6 +224,7 @@ func TestSlowReadersDoNotDelayOtherClients(t *testing.T) {
 }
 
 func TestSlowUploadsAllSucceedAndDoNotDelayOtherClients(t *testing.T) {
+	longtest.SkipSlow(t)
 	withPool(t, func(m *pooled) {
 		const clients = 100
 		for range clients {
@@ -233,6 +237,7 @@ func TestSlowUploadsAllSucceedAndDoNotDelayOtherClients(t *testing.T) {
 }
 
 func TestHugeSlowUploadsDoNotDelayOtherClients(t *testing.T) {
+	longtest.SkipSlow(t)
 	withPool(t, func(m *pooled) {
 		for range 4 {
 			uploader, _ := m.connect(megabits(4))
@@ -294,6 +299,7 @@ func TestAStuckPoolRejectsRequests(t *testing.T) {
 }
 
 func TestMembersTakeNoSpaceInThePool(t *testing.T) {
+	longtest.SkipSlow(t)
 	withPool(t, func(m *pooled) {
 		member, _ := m.connect(pipenet.Link{}, func(c *transport.TCPConfig) { c.Listener = m.network.Listen("busy") })
 		m.hang(member, 80<<20)

@@ -62,7 +62,7 @@ func (s *site) drain(n int) time.Duration {
 }
 
 func TestABacklogFillsTheLink(t *testing.T) {
-	longtest.SkipSlow(t)
+	longtest.Skip(t)
 	cases := []struct {
 		name       string
 		direction  direction

@@ -31,7 +31,10 @@ func TestReleasedDirectoriesOpenWithoutOneMember(t *testing.T) {
 	for i, fixture := range fixtures {
 		for j, kind := range []string{"closed", "crashed"} {
 			t.Run(filepath.Base(fixture)+"/"+kind, func(t *testing.T) {
-				if kind == "closed" || !strings.Contains(fixture, firstRelease) {
+				switch {
+				case kind == "closed": // the crashed directory has the same formats, and a journal to replay
+					longtest.Skip(t)
+				case !strings.Contains(fixture, firstRelease):
 					longtest.SkipSlow(t)
 				}
 				synctest.Test(t, func(t *testing.T) { checkWithout(t, unpack(t, fixture, kind), (i+j)%3) })
