@@ -41,7 +41,7 @@ func (c *cluster) uploader(number int) *stele.Producer {
 }
 
 func TestSlowUploadsOutlastAnOverloadThatPasses(t *testing.T) {
-	longtest.SkipSlow(t)
+	longtest.Skip(t)
 	onSmallCluster(t, func(c *cluster) {
 		var producers []*stele.Producer
 		for i := range 40 {
