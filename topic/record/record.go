@@ -16,8 +16,8 @@ import (
 // A Record is a Key, a Value, Headers and a Timestamp. Readers get them back unchanged. A nil
 // Key or Value is null, and stays distinct from an empty one.
 //
-// Every call that writes a record leaves out the headers "stele-redrive" and "stele-mirror-via". They
-// make consumers and mirrors pass over a record, so only queues and mirrors add them.
+// Every call that writes a record leaves out the headers "stele-redrive", "stele-first-offset" and
+// "stele-mirror-via". They make consumers, handlers and mirrors pass over a record, so only queues and mirrors add them.
 type Record struct {
 	Key     []byte
 	Value   []byte

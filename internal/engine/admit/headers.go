@@ -14,6 +14,8 @@ const (
 	HeaderRedrive = "stele-redrive"
 	// HeaderVia identifies a topic that a mirror has copied a record from. No mirror copies the record back there.
 	HeaderVia = "stele-mirror-via"
+	// HeaderFirstOffset identifies a job that was redriven. A handler that has already done that job skips it.
+	HeaderFirstOffset = "stele-first-offset"
 )
 
 type keepKey struct{}
@@ -52,4 +54,6 @@ func DropSkipHeaders(ctx context.Context, r *record.Record) {
 	r.Headers = slices.DeleteFunc(slices.Clone(r.Headers), isSkipHeader)
 }
 
-func isSkipHeader(h record.Header) bool { return h.Key == HeaderRedrive || h.Key == HeaderVia }
+func isSkipHeader(h record.Header) bool {
+	return h.Key == HeaderRedrive || h.Key == HeaderVia || h.Key == HeaderFirstOffset
+}

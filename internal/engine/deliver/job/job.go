@@ -8,6 +8,7 @@ import (
 	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/internal/engine/machine/queuestate"
 	"github.com/stelelog/stele/internal/invalid"
+	"github.com/stelelog/stele/storage"
 )
 
 const (
@@ -34,6 +35,11 @@ type Terms struct {
 	Timing  Timing    // zero if the leader sent none
 	Asked   time.Time // monotonic; when the request for the lease was sent
 	Caution queuestate.Caution
+
+	// These identify the job through all its deliveries.
+	Topic, Queue string
+	Redriven     bool
+	FirstOffset  storage.Offset // that a redriven job had before it first became a dead letter
 }
 
 // A Receipt underlies queue.Receipt. Its fields are unexported, because they would be those of that type too.

@@ -42,6 +42,7 @@ func (s *store) review(ctx context.Context) {
 
 	_, name, _ := reserved.Split(s.env.Topic.Name)
 	_, hasJobs := recurring.TeamOf(name)
+	hasJobs = hasJobs && Holds(s.env.Topic.Name, s.env.Topic.Config) // a key-value store may have the same name
 	var r reviewer
 
 	for wait := reviewEvery; clock.Sleep(ctx, wait, nil) == nil; {

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/internal/engine/machine/copystate"
 	"github.com/stelelog/stele/internal/engine/store/pebblestore"
 	"github.com/stelelog/stele/internal/engine/store/stores"
@@ -248,4 +249,25 @@ func (t *tables) outbox(sid streamID, s stream, f func(m copystate.Mark, record 
 			return f(markOf(key), value) && left > 0
 		})
 	}
+}
+
+// unsent is like outbox for the records of a partition that follow a mark.
+func (t *tables) unsent(to ext.Partition, sent copystate.Mark, f func(m copystate.Mark, record []byte) bool) {
+	sid := streamID{t.numberOf(to.Incarnation), to.Index}
+	s := t.stream(sid)
+	if sent.Compare(s.floor) >= 0 {
+		s.floor = copystate.Mark{Epoch: sent.Epoch, Sequence: sent.Sequence + 1}
+	}
+	t.outbox(sid, s, f)
+}
+
+// floors returns the first mark of each stream.
+func (t *tables) floors() map[ext.Partition]copystate.Mark {
+	all := map[ext.Partition]copystate.Mark{}
+	t.Scan([]byte{tableStreams}, []byte{tableStreams + 1}, func(key, value []byte) bool {
+		sid := streamOf(key)
+		all[ext.Partition{Incarnation: t.destination(sid.destination).Incarnation, Index: sid.partition}] = t.readStream(value).floor
+		return true
+	})
+	return all
 }

@@ -6,8 +6,9 @@ import (
 	"github.com/stelelog/stele/topic/auth"
 )
 
-// Classify reports to n what a client needs to send a request to a store.
-func Classify(n *permit.Needs, p ext.Partition, body []byte) {
+// Classify reports to n what a client needs to send a request to a store. A query for which ofWriter is true
+// needs the right to write, in place of that to read.
+func Classify(n *permit.Needs, p ext.Partition, body []byte, ofWriter func(query []byte) bool) {
 	q, err := decodeRequest(body)
 	if n.Fail(err) {
 		return
@@ -16,7 +17,11 @@ func Classify(n *permit.Needs, p ext.Partition, body []byte) {
 	case opResult:
 		n.Log(auth.Write, p.Incarnation)
 	case opQuery, opLinearizableQuery:
-		n.Log(permit.View, p.Incarnation)
+		if ofWriter(q.body) {
+			n.Log(auth.Write, p.Incarnation)
+		} else {
+			n.Log(permit.View, p.Incarnation)
+		}
 	case opEpoch: // it counts restores and recoveries, which the metadata show too
 		n.Anyone()
 	}

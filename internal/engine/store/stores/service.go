@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
@@ -58,6 +59,8 @@ type Service struct {
 	deadline   sharedDeadline
 	compacting chan struct{} // see rsm.Config
 
+	returnedEarly atomic.Uint64
+
 	mu      sync.Mutex
 	handles map[storage.Incarnation]*Handle
 	tracked map[*func() status.Machine]bool
@@ -86,6 +89,9 @@ func NewService(m *topic.Manager, cfg Config) *Service {
 	host.Go(s.run)
 	return s
 }
+
+// ReturnedEarly returns how many of this node's commits have returned before their records were known to be in their topics.
+func (s *Service) ReturnedEarly() uint64 { return s.returnedEarly.Load() }
 
 // Open returns the store with a kind and name. If there is none, it creates it with the
 // given number of replicas, or the default if that is 0.

@@ -1,0 +1,90 @@
+package kv
+
+import (
+	"context"
+	"math/rand/v2"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/engine/store/kvstate"
+	"github.com/stelelog/stele/internal/engine/store/stores"
+	"github.com/stelelog/stele/internal/since"
+)
+
+const (
+	// minPatience is the least time that others wait for a transaction whose turn has come.
+	minPatience = 25 * time.Millisecond
+	// turnWait is the wait of one request for a turn. After maxTurnWaits of them, a transaction goes on without.
+	turnWait     = time.Second
+	maxTurnWaits = 5
+)
+
+// A turn is the part of one call of Transact in the lines of hot keys, which kvstate/turns.go describes. Its first
+// attempt makes no claim, so a line forms only behind a transaction that has failed twice.
+type turn struct {
+	store     *Store
+	claim     kvstate.Claim // of the next commit
+	inLine    bool          // the store may have the claim
+	conflicts int
+	waited    time.Duration // for turns, during the current attempt
+}
+
+// await reads a key once the transactions before this one are done with it.
+func (t *turn) await(ctx context.Context, key string) (kvstate.Item, error) {
+	s := t.store
+	began := time.Now()
+	defer func() { t.waited += time.Since(began) }()
+
+	q := kvstate.Request{Type: kvstate.RequestTurn, First: key, After: uint64(t.claim.Token), Wait: turnWait}
+	for range maxTurnWaits {
+		r, err := s.decode(s.handle.Query(ctx, stores.Read{Request: q.Encode(), Wait: q.Wait}))
+		if err != nil || r.Status != kvstate.StatusMore {
+			return onlyItem(r), err
+		}
+	}
+	return s.getItem(ctx, key, false)
+}
+
+// noteCommit accounts for the result of a commit with the current claim.
+func (t *turn) noteCommit(err error) {
+	if t.claim.Token != 0 {
+		t.inLine = err != nil
+	}
+}
+
+// noteConflict prepares the claim of the next attempt, after one that has failed. It reports whether the
+// transaction is in line, and so needs no pause.
+func (t *turn) noteConflict(took time.Duration) bool {
+	took -= t.waited
+	t.waited = 0
+	t.conflicts++
+
+	// A slow transaction would hold up the others, and lose all the same.
+	if took > kvstate.MaxPatience/2 || !t.store.handle.Supports(since.StoreTurns) {
+		t.leave()
+		return false
+	}
+
+	// The patience grows, in case that the last was too short.
+	if t.claim.Token == 0 {
+		t.claim.Token = 1 + rand.N[uint32](kvstate.MaxToken)
+	}
+	t.claim.Patience = min(max(2*took, minPatience)*time.Duration(t.conflicts), kvstate.MaxPatience)
+	return t.inLine
+}
+
+// leave gives up the claim without a wait. It would lapse too, but many that lapse in turn would stop the key.
+func (t *turn) leave() {
+	s := t.store
+	end := kvstate.Command{Type: kvstate.CommandCommit, Claim: t.claim}
+	if t.inLine {
+		s.handle.Go(func() {
+			ctx, cancel := clock.CancelAfter(s.handle.Life(), kvstate.MaxPatience)
+			defer cancel()
+			_, _ = s.handle.Propose(ctx, end.Encode()) // the claim lapses otherwise
+		})
+	}
+
+	t.claim = kvstate.Claim{}
+	t.inLine = false
+}
