@@ -8,6 +8,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"os"
+	"slices"
 	"testing"
 	"time"
 
@@ -71,7 +72,7 @@ func TestCopiesAgreeWithAModel(t *testing.T) {
 				if op.Conditional && rng.IntN(4) == 0 {
 					op.Revision, want = op.Revision+1, StatusConflict
 				}
-				it := Item{ActionPut, stores.Revision(e.Epoch, offset), 0, op.Key, op.Value}
+				it := Item{Action: ActionPut, Revision: stores.Revision(e.Epoch, offset), Key: op.Key, Value: op.Value}
 				if op.TTL = max(rng.Int64N(40)-20, 0); op.TTL > 0 {
 					it.Expiry = e.Time.UnixMilli() + op.TTL
 				}
@@ -202,6 +203,9 @@ func FuzzFormats(f *testing.F) {
 	checked := Command{Type: CommandDeleteRange, First: "a", End: "b", Checked: true, Now: 300}.Encode()
 	require.Equal(f, "0185000001610162ac02", hex.EncodeToString(checked))
 	for _, data := range [][]byte{command, checked, age, mark, expire, deleteRange, request, getMany, response, s.(*store).meta.encode()} {
+		f.Add(data)
+	}
+	for _, data := range slices.Concat(guestSamples()) {
 		f.Add(data)
 	}
 	offset := storage.Offset(4)

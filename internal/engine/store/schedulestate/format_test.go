@@ -123,6 +123,8 @@ func FuzzCommand(f *testing.F) {
 		f.Add(command[:len(command)-1])
 	}
 	f.Add(gapSamples()[1])
+	f.Add(Commit([]Item{{ID: "a"}, {Topic: Topic{storage.Incarnation{1}, 2}}, {ID: "b", Topic: Topic{storage.Incarnation{1}, 2}, Delay: 5}}, 0))
+	f.Add(Clear())
 	f.Fuzz(func(t *testing.T, data []byte) {
 		_, _ = ReadItem(data)
 		_, _ = ReadTotals(data)
