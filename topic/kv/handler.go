@@ -26,7 +26,8 @@ const (
 //
 // The commit also writes a key under "_stele/handled/", which expires after Config.HandledTTL. For that long, the
 // handler succeeds without calling f if it gets the job again: after a crash, from an attempt that overlaps, from
-// a redrive or after a restore. If f adds no op, no key is written. Each queue has keys of its own.
+// a redrive, after a restore, or from Queue.Replay. Each queue has keys of its own, so another queue can do the jobs
+// again. If f adds no op, no key is written.
 //
 // A job has one such key in a store, so pass it to only one Worker of that store.
 func (s *Store) Worker(f func(ctx context.Context, tx *Tx, job stele.QueueMessage) error) func(context.Context, stele.QueueMessage) error {

@@ -14,6 +14,8 @@ import (
 const (
 	// minPatience is the least time that others wait for a transaction whose turn has come.
 	minPatience = 25 * time.Millisecond
+	// pauseInLine follows a conflict of a transaction that is in line. It may lose to plain writes for ever, and must not spin.
+	pauseInLine = time.Millisecond
 	// turnWait is the wait of one request for a turn. After maxTurnWaits of them, a transaction goes on without.
 	turnWait     = time.Second
 	maxTurnWaits = 5
@@ -53,7 +55,7 @@ func (t *turn) noteCommit(err error) {
 }
 
 // noteConflict prepares the claim of the next attempt, after one that has failed. It reports whether the
-// transaction is in line, and so needs no pause.
+// transaction is in line.
 func (t *turn) noteConflict(took time.Duration) bool {
 	took -= t.waited
 	t.waited = 0
