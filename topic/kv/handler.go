@@ -9,17 +9,17 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/codec"
+	jobs "github.com/stelelog/stele/internal/engine/deliver/job"
+	"github.com/stelelog/stele/internal/engine/lineage"
+	"github.com/stelelog/stele/internal/engine/store/kvstate"
 	"github.com/stelelog/stele/internal/invalid"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/topic/group"
 	"github.com/stelelog/stele/topic/queue"
 )
 
-const (
-	// handledPrefix begins the keys that mark a job or record as handled.
-	handledPrefix = "_stele/handled/"
-	// defaultHandledTTL is the default of Config.HandledTTL.
-	defaultHandledTTL = 30 * 24 * time.Hour
-)
+// defaultHandledTTL is the default of Config.HandledTTL.
+const defaultHandledTTL = 30 * 24 * time.Hour
 
 // Worker returns a handler for a queue that commits the changes of f exactly once for each job. It runs f in
 // [Store.Transact], so f may be called again, and its other effects may repeat. If f fails, the job fails.
@@ -29,7 +29,8 @@ const (
 // a redrive, after a restore, or from Queue.Replay. Each queue has keys of its own, so another queue can do the jobs
 // again. If f adds no op, no key is written.
 //
-// A job has one such key in a store, so pass it to only one Worker of that store.
+// A job has one such key in a store, so pass it to only one Worker of that store. Listings and watches show these
+// keys only if their prefix begins with "_stele/". The handler needs cluster version 12.
 func (s *Store) Worker(f func(ctx context.Context, tx *Tx, job stele.QueueMessage) error) func(context.Context, stele.QueueMessage) error {
 	return func(ctx context.Context, job stele.QueueMessage) error {
 		if f == nil {
@@ -37,7 +38,8 @@ func (s *Store) Worker(f func(ctx context.Context, tx *Tx, job stele.QueueMessag
 		}
 
 		terms := queue.Internals(&job)
-		d := delivery{"queue", terms.Queue, terms.Topic, job.Partition, job.Offset, job.Record}
+		topic := lineage.Origin(jobs.Receipt(job.Receipt).Partition().Incarnation, terms.Topic)
+		d := delivery{"queue", terms.Queue, topic, job.Partition, job.Offset, job.Record}
 		if terms.Redriven {
 			d.offset = terms.FirstOffset
 		}
@@ -53,13 +55,19 @@ func (s *Store) Consumer(f func(ctx context.Context, tx *Tx, r stele.ConsumerRec
 			return invalid.Field("f", "nil", "a function")
 		}
 
-		d := delivery{"group", group.Internals(&r).Group, r.Topic, r.Partition, r.Offset, r.Record}
+		how := group.Internals(&r)
+		d := delivery{"group", how.Group, lineage.Origin(how.Incarnation, r.Topic), r.Partition, r.Offset, r.Record}
 		return s.handleOnce(ctx, d.key(), func(ctx context.Context, tx *Tx) error { return f(ctx, tx, r) })
 	}
 }
 
 // handleOnce commits the ops of f together with a key, unless that exists.
 func (s *Store) handleOnce(ctx context.Context, key string, f func(context.Context, *Tx) error) error {
+	// An older member would show the key in listings, and redrive a job without its first offset.
+	if err := s.require(ctx, "the handler of Store.Worker or Store.Consumer", since.StoreRecords); err != nil {
+		return err
+	}
+
 	_, err := s.Transact(ctx, func(ctx context.Context, tx *Tx) error {
 		// The read is also the condition that lets only one of two attempts commit.
 		if _, err := tx.Get(ctx, key); err != ErrNotFound {
@@ -78,8 +86,8 @@ func (s *Store) handleOnce(ctx context.Context, key string, f func(context.Conte
 // A delivery is a record as a queue or group has got it.
 type delivery struct {
 	kind      string
-	name      string // of the queue or group
-	topic     string
+	name      string  // of the queue or group
+	topic     [8]byte // see lineage.Origin
 	partition uint32
 	offset    stele.Offset // at which the record was first delivered
 	record    stele.Record
@@ -92,16 +100,15 @@ type delivery struct {
 // Numbers are hexadecimal, and the offset has 12 digits or more, so that new keys are written side by side. A digest is
 // the first 9 bytes of a SHA-256, in base64url. Its input has each number as a uvarint, and each string after its length.
 //
-// The topic goes by its name, which a restore keeps. The second digest tells apart two records that have had the same offset,
-// because the topic was restored, recovered or created again.
+// The second digest tells apart two records that have had the same offset, because the topic was restored or recovered.
 func (d *delivery) key() string {
 	digest := func(input []byte) string {
 		sum := sha256.Sum256(input)
 		return base64.RawURLEncoding.EncodeToString(sum[:9])
 	}
 
-	source := codec.AppendBytes(codec.AppendBytes(codec.AppendBytes(nil, d.kind), d.name), d.topic)
+	source := codec.AppendBytes(codec.AppendBytes(codec.AppendBytes(nil, d.kind), d.name), d.topic[:])
 	contents := codec.AppendUvarints(nil, uint64(d.record.Timestamp.UnixMilli()))
 	contents = codec.AppendBytes(codec.AppendBytes(contents, d.record.Key), d.record.Value)
-	return fmt.Sprintf("%s%s/%x/%012x/%s", handledPrefix, digest(source), d.partition, int64(d.offset), digest(contents))
+	return fmt.Sprintf("%s%s/%x/%012x/%s", kvstate.HandledPrefix, digest(source), d.partition, int64(d.offset), digest(contents))
 }

@@ -1,6 +1,7 @@
 package kv_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"sync"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/kv"
 )
 
@@ -109,14 +111,31 @@ func TestARedrivenJobKeepsItsIdentity(t *testing.T) {
 	})
 }
 
+func TestTheKeysOfHandledRecordsNeverChange(t *testing.T) {
+	runService(t, 1, func(s *service) {
+		r := stele.ConsumerRecord{Topic: "events", Partition: 10, Offset: 255}
+		r.Record = stele.Record{Key: []byte("k"), Value: []byte("v"), Timestamp: time.UnixMilli(7)}
+		handle := s.store.Consumer(func(_ context.Context, tx *kv.Tx, _ stele.ConsumerRecord) error {
+			tx.Add(kv.Delete("a"))
+			return nil
+		})
+
+		s.NoError(handle(s.Ctx, r))
+		s.Equal([]string{"_stele/handled/Zmi1X8zrN0-3/a/0000000000ff/QaoD05IJHJY6="}, s.store.all("_stele/handled/"))
+	})
+}
+
 func TestAnOffsetThatIsUsedAgainIsAnotherJob(t *testing.T) {
 	runService(t, 1, func(s *service) {
+		var empty bytes.Buffer
+		s.OK(backup.Write(s.Ctx, s.Current(), &empty, backup.Config{Topics: []string{"jobs"}}))
+
 		for range 2 {
 			s.store.commit(produce("jobs", "a"))
 			s.NoError(s.charge()(s.Ctx, s.take(s.queue("billing"))))
 
 			s.NoError(s.Current().DeleteTopic(s.Ctx, "jobs"))
-			s.Create("jobs", stele.TopicConfig{Partitions: 1})
+			s.OK(backup.Restore(s.Ctx, s.Current(), backup.RestoreConfig{}, bytes.NewReader(empty.Bytes())))
 		}
 		s.Equal([]string{"n/a=2"}, s.store.all("n/"))
 	})
@@ -139,13 +158,11 @@ func TestARecordOfAGroupChangesStateOnceAndLeavesNoKey(t *testing.T) {
 			s.NoError(err)
 			s.NoError(errors.Join(handle(s.Ctx, records[0]), c.Close(s.Ctx)))
 		}
-		s.Equal([]string{
-			"_stele/handled/7NFS8oc4s-hj/0/000000000000/mfkhzKRm0OEX=",
-			"_stele/handled/8tLZkY51gv6p/0/000000000000/mfkhzKRm0OEX=",
-			"n=2",
-		}, store.all(""), "the keys of handled records must never change")
+		s.Len(store.all("_stele/"), 2)
+		s.Equal([]string{"n=2"}, store.all(""))
+		expect(store.t, pull(store.t, store.Watch(s.Ctx, "", 0)), "n=1", "n=2")
 
 		time.Sleep(time.Minute + time.Second)
-		s.Equal([]string{"n=2"}, store.all(""))
+		s.Empty(store.all("_stele/"))
 	})
 }

@@ -79,7 +79,7 @@ func (s *Store) list(ctx context.Context, prefix string, cfg ListConfig, read st
 	}
 
 	if cfg.Reverse {
-		if err := s.meta.Require(since.BackwardLists); err != nil {
+		if err := s.require(ctx, "Store.List", since.BackwardLists); err != nil {
 			return Page{}, err
 		}
 	}

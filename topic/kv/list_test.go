@@ -12,7 +12,7 @@ import (
 
 func TestListingsAgreeWithAModel(t *testing.T) {
 	runService(t, 1, func(s *service) {
-		keys := []string{"a", "b", "b\x00", "b/1", "b/2", "b/3", "b0", "z", "\xff", "\xff\xff"}
+		keys := []string{"A", "_stele/handled/x", "_stele/own", "a", "b", "b\x00", "b/1", "b/2", "b/3", "b0", "z", "\xff", "\xff\xff"}
 		for _, key := range keys {
 			s.store.put(key, "v")
 		}
@@ -23,8 +23,8 @@ func TestListingsAgreeWithAModel(t *testing.T) {
 
 		rng := rand.New(rand.NewPCG(1, 0))
 		bounds := append([]string{"", "", "", "", "b/", "b/2/5", "c"}, keys...)
-		for range 300 {
-			prefix := []string{"", "b", "b/", "\xff"}[rng.IntN(4)]
+		for range 500 {
+			prefix := []string{"", "b", "b/", "\xff", "_", "_stele/"}[rng.IntN(6)]
 			cfg := kv.ListConfig{
 				Reverse:  rng.IntN(2) == 0,
 				After:    bounds[rng.IntN(len(bounds))],
@@ -37,7 +37,9 @@ func TestListingsAgreeWithAModel(t *testing.T) {
 			precedes := func(a, b string) bool { return a != b && (a < b) != cfg.Reverse }
 			var want []string
 			for _, key := range keys {
-				if strings.HasPrefix(key, prefix) && (cfg.After == "" || precedes(cfg.After, key)) && (cfg.Until == "" || precedes(key, cfg.Until)) {
+				inRange := (cfg.After == "" || precedes(cfg.After, key)) && (cfg.Until == "" || precedes(key, cfg.Until))
+				hidden := key == "_stele/handled/x" && prefix != "_stele/"
+				if strings.HasPrefix(key, prefix) && inRange && !hidden {
 					want = append(want, key)
 				}
 			}

@@ -72,7 +72,9 @@ func TestACommitAppliesAllOfItsOpsOrNone(t *testing.T) {
 func TestARefusedRecordWritesNoKey(t *testing.T) {
 	runService(t, 1, func(s *service) {
 		s.Create("small", stele.TopicConfig{Partitions: 1, MaxRecordBytes: 1024})
-		commit := func(op kv.Op) error { return errOf(s.store.Commit(s.Ctx, kv.Put("a", nil), produce("events", "1"), op)) }
+		commit := func(op kv.Op) error {
+			return errOf(s.store.Commit(s.Ctx, kv.Put("a", nil), produce("events", "1"), op))
+		}
 
 		s.ErrorIs(commit(produce("absent", "x")), stele.ErrTopicNotFound)
 

@@ -83,6 +83,8 @@ func TestATransactionRepeatsAfterAConflict(t *testing.T) {
 			tx.Add(produce("events", fmt.Sprint(sum)), kv.Delete("a"))
 			add(ctx, tx, "sum", sum)
 			add(ctx, tx, "sum", 10)
+			own, _ := tx.Get(ctx, "sum")
+			s.NotZero(own.Revision, "0 would mean that it is absent")
 			s.ErrorIs(errOf(tx.Get(ctx, "a")), kv.ErrNotFound, "it sees its own ops")
 			return nil
 		}))

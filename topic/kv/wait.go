@@ -6,7 +6,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/engine/store/kvstate"
 	"github.com/stelelog/stele/internal/engine/store/stores"
@@ -126,13 +125,10 @@ func (s *Store) askArrival(target string, revision Revision) (through Revision, 
 // stele.ErrTopicNotFound, and [ErrUnknownRevision] if a forced recovery or a restore has lost the commit. If ctx
 // ends first, the outcome is Unknown: the records will still arrive.
 func (s *Store) Wait(ctx context.Context, revision Revision, topics ...string) error {
-	switch {
-	case ctx == nil:
-		return &stele.NilContextError{Call: "Store.Wait"}
-	case len(topics) > MaxOps:
+	if len(topics) > MaxOps {
 		return invalid.Field("the number of topics", len(topics), fmt.Sprint("at most ", MaxOps))
 	}
-	if err := s.meta.Require(since.StoreRecords); err != nil {
+	if err := s.require(ctx, "Store.Wait", since.StoreRecords); err != nil {
 		return err
 	}
 

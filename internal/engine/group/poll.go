@@ -176,6 +176,7 @@ func (c *Consumer) tryNext(r *Record) bool {
 			deliveryOf(r).Claim = k
 			deliveryOf(r).After = step.At
 			deliveryOf(r).Group = c.cfg.Group
+			deliveryOf(r).Incarnation = k.topic.Incarnation
 			return true
 		case step.Skipped > 0:
 			c.service.skipped.Add(uint64(step.Skipped))

@@ -36,6 +36,9 @@ func Restored(archived storage.Incarnation, from, to string) ID {
 	return id
 }
 
+// Origin returns what a topic has in common with all that are restored from it, under any name.
+func Origin(topic storage.Incarnation, name string) [8]byte { return Restored(topic, name, "") }
+
 // Missing reports whether the local metadata list a topic as deleted for good, or do not know it.
 func Missing(meta *metastore.Store, topic storage.Incarnation) bool {
 	t, err := meta.TopicByIncarnation(topic)

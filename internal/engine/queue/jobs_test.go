@@ -424,7 +424,7 @@ func TestRedrive(t *testing.T) {
 		require.NoError(f, f.q.Ack(f.ctx, back[1:]...))
 		require.NoError(f, f.q.Reject(f.ctx, back[0]))
 		f.drained()
-		require.Len(f, f.deadLetters()[8].Headers, 7)
+		require.Len(f, f.deadLetters()[8].Headers, 8, "its own, its first offset, and those of the last letter alone")
 		c.Restart(0)
 		f.use(c.Node(0))
 		redrives(1)

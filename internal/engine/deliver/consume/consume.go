@@ -12,7 +12,9 @@ type Delivery struct {
 	After    ext.Position   // the position that follows the record
 	Previous storage.Offset // of the record delivered before it, or -1
 	Stamp    int64          // append time, Unix ms
-	Group    string
+
+	Group       string
+	Incarnation storage.Incarnation // of the topic
 }
 
 // A Claim is a consumer's hold on a partition. Its only implementation is in a higher layer, with the consumer.

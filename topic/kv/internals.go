@@ -1,0 +1,11 @@
+package kv
+
+import "github.com/stelelog/stele/internal/engine/access"
+
+// Internals is reserved for the packages of this module. Its result may change in any release.
+func Internals() access.KeyValues[Store, Tx, Op] {
+	return access.KeyValues[Store, Tx, Op]{
+		Failed:  func(err error) Op { return Op{err: err} },
+		Belongs: func(tx *Tx, s *Store) bool { return tx.store.Topic() == s.Topic() },
+	}
+}
