@@ -84,11 +84,11 @@ func TestCounterUnderRedelivery(t *testing.T) {
 		require.NoError(t, second.Close(ctx))
 
 		got := map[string]Total{}
-		for e, err := range typed.JSONStore[Total](r.store).All(ctx, "") {
+		for e, err := range typed.JSONStore[Total](r.store).All(ctx, "total/") {
 			require.NoError(t, err)
 			got[e.Key] = e.Value
 		}
-		require.Equal(t, map[string]Total{"ann/0": {Orders: 3, Next: 4}, "bob/0": {Orders: 2, Next: 5}}, got)
+		require.Equal(t, map[string]Total{"total/ann": {Orders: 3}, "total/bob": {Orders: 2}}, got)
 	})
 }
 
@@ -291,6 +291,11 @@ func TestStoreRefusals(t *testing.T) {
 		}
 		_, err = whole.Modify(ctx, "a", nil)
 		requireInvalid("f", err)
+		_, err = whole.GetIn(ctx, nil, "a")
+		requireInvalid("tx", err)
+		requireInvalid("tx", whole.PutIn(nil, "a", 1))
+		requireInvalid("handle", orders.StoreWorker(r.store, nil)(ctx, stele.QueueMessage{}))
+		requireInvalid("store", orders.StoreConsumer(nil, nil)(ctx, stele.ConsumerRecord{}))
 		requireInvalid("prefix", listError(whole, string(make([]byte, kv.MaxKeySize+1))))
 		for field, s := range map[string]typed.Store[float64]{
 			"Store.KV":        typed.JSONStore[float64](nil),
@@ -306,6 +311,8 @@ func TestStoreRefusals(t *testing.T) {
 			_, err = s.Decode(kv.Entry{})
 			requireInvalid(field, err)
 			requireInvalid(field, listError(s, ""))
+			_, err = s.List(ctx, "", kv.ListConfig{})
+			requireInvalid(field, err)
 		}
 	})
 }

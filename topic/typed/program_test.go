@@ -4,6 +4,7 @@ package typed_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/stelelog/stele"
@@ -27,23 +28,17 @@ func ship(ctx context.Context, q *stele.Queue, send func(note string) error) err
 	}))
 }
 
-type Total struct {
-	Orders int64
-	Next   int64 // follows the last offset counted
-}
+type Total struct{ Orders int64 }
 
-// count returns a handler for Consumer.Run that counts each customer's orders, per partition.
+// count returns a handler for Consumer.Run that counts each customer's orders exactly once.
 func count(store *kv.Store) func(context.Context, stele.ConsumerRecord) error {
 	totals := typed.JSONStore[Total](store)
-	return orders.HandleRecord(func(ctx context.Context, o Order, r stele.ConsumerRecord) error {
-		key := fmt.Sprintf("%s/%d", o.Customer, r.Partition)
-		_, err := totals.Modify(ctx, key, func(old typed.Entry[Total]) (kv.Op, error) {
-			if int64(r.Offset) < old.Value.Next {
-				return kv.Check(key, old.Revision), nil // already counted
-			}
-			return totals.Op(key, Total{Orders: old.Value.Orders + 1, Next: int64(r.Offset) + 1})
-		})
-		return err
+	return orders.StoreConsumer(store, func(ctx context.Context, tx *kv.Tx, o Order) error {
+		old, err := totals.GetIn(ctx, tx, "total/"+o.Customer)
+		if err != nil && !errors.Is(err, kv.ErrNotFound) {
+			return err
+		}
+		return totals.PutIn(tx, "total/"+o.Customer, Total{Orders: old.Value.Orders + 1})
 	})
 }
 

@@ -1,6 +1,7 @@
 package typed
 
 import (
+	"cmp"
 	"context"
 	"iter"
 	"time"
@@ -17,8 +18,8 @@ import (
 // A Store is safe for concurrent use if its functions are. Stores of several types can share a
 // kv.Store, each with keys of its own.
 type Store[T any] struct {
-	// KV holds the encoded values. Use it to delete keys, to commit the result of [Store.Op], and to
-	// read or watch entries for [Store.Decode].
+	// KV holds the encoded values. Use it to delete keys, to run transactions, to commit the result
+	// of [Store.Op], and to read or watch entries for [Store.Decode].
 	KV *kv.Store
 	// Marshal and Unmarshal convert between a value and an entry's Value.
 	Marshal   func(T) ([]byte, error)
@@ -34,7 +35,7 @@ func JSONStore[T any](store *kv.Store) Store[T] {
 type Entry[T any] struct {
 	Key      string
 	Value    T
-	Revision kv.Revision // 0 if the key is absent
+	Revision kv.Revision // 0 if the key is absent, or the transaction that reads it has written it
 	Expires  time.Time   // zero without a TTL
 }
 
@@ -51,7 +52,8 @@ func (s Store[T]) check() error {
 }
 
 // Op returns the [kv.Put] that sets a key to v, for [Store.Modify] and [kv.Store.Commit]. Add a
-// condition or a TTL with its methods. The outcome of an error is Refused.
+// condition or a TTL with its methods. The outcome of an error is Refused, and a commit refuses the
+// Op that is returned with it.
 func (s Store[T]) Op(key string, v T) (kv.Op, error) {
 	value, err := s.encode(v)
 	if err != nil {
@@ -71,7 +73,7 @@ func (s Store[T]) encode(v T) ([]byte, error) {
 	return value, nil
 }
 
-// Decode decodes an entry, such as one from GetMany, List, Watch or Follow. The entry of an absent
+// Decode decodes an entry, such as one from GetMany, Watch or Follow. The entry of an absent
 // or deleted key gets the zero T. With a *[DecodeError], the result lacks only its Value, so the
 // caller can repair or delete the key at that revision.
 func (s Store[T]) Decode(e kv.Entry) (Entry[T], error) {
@@ -101,6 +103,34 @@ func (s Store[T]) Get(ctx context.Context, key string) (Entry[T], error) {
 		return Entry[T]{}, err
 	}
 	return s.Decode(e)
+}
+
+// A Page is a [kv.Page] with its values decoded.
+type Page[T any] struct {
+	Entries  []Entry[T]
+	Next     string // ListConfig.After for the next page, or empty if this is the last
+	Revision kv.Revision
+}
+
+// List returns a page of the keys that begin with prefix, as [kv.Store.List] does. If entries cannot be
+// decoded, it returns the first *[DecodeError] with the whole page, in which those lack their Value.
+func (s Store[T]) List(ctx context.Context, prefix string, cfg kv.ListConfig) (Page[T], error) {
+	if err := s.check(); err != nil {
+		return Page[T]{}, err
+	}
+	encoded, err := s.KV.List(ctx, prefix, cfg)
+	if err != nil {
+		return Page[T]{}, err
+	}
+
+	page := Page[T]{Next: encoded.Next, Revision: encoded.Revision}
+	var first error
+	for _, e := range encoded.Entries {
+		entry, err := s.Decode(e)
+		page.Entries = append(page.Entries, entry)
+		first = cmp.Or(first, err)
+	}
+	return page, first
 }
 
 // All iterates over the keys that begin with prefix, as [kv.Store.All] does. An entry that cannot be

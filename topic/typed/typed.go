@@ -10,6 +10,14 @@
 // [Topic.HandleJob] and [Topic.HandleRecord] also show a handler the offset, the headers and a job's
 // attempt. [JSONStore] gives a type to the values of a store.
 //
+// The methods whose names end in "In" work in a store's transaction, so one commit can hold several types:
+//
+//	store.Transact(ctx, func(ctx context.Context, tx *kv.Tx) error {
+//		return errors.Join(byID.PutIn(tx, order.ID, order), emails.ProduceIn(tx, confirmation))
+//	})
+//
+// [Topic.StoreWorker] and [Topic.StoreConsumer] run such a transaction exactly once for each job or record.
+//
 // Records and entries hold only the encoded value and its key, so other programs can read and write
 // them. A value that cannot be decoded is never skipped: it is a [DecodeError]. Errors of encoding
 // and decoding wrap their cause, but their text does not quote the value.
@@ -111,7 +119,7 @@ func (t Topic[T]) ProduceOnce(ctx context.Context, p *stele.Producer, id string,
 	return p.ProduceOnce(ctx, t.Name, id, r)
 }
 
-// Add adds values to a transaction, as [stele.Tx.Produce] does.
+// Add adds values to a transaction of topics, as [stele.Tx.Produce] does. For that of a store, see [Topic.ProduceIn].
 func (t Topic[T]) Add(ctx context.Context, tx *stele.Tx, values ...T) error {
 	records, err := t.records(values)
 	if err != nil {
