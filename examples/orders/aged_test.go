@@ -4,8 +4,6 @@ package main
 
 import (
 	"encoding/json"
-	"net/http"
-	"net/http/httptest"
 	"os"
 	"testing"
 	"time"
@@ -48,14 +46,13 @@ func TestTheServiceStartsOnAnOldCluster(t *testing.T) {
 		placed := f.Read(orders.Name)
 		time.Sleep(time.Second)
 
+		// Each of these orders has an item of its own.
 		for _, record := range placed {
-			response := httptest.NewRecorder()
-			s.Mux.ServeHTTP(response, httptest.NewRequest(http.MethodGet, "/orders/"+idOf(f, record.Value), nil))
-			require.Equal(f, http.StatusOK, response.Code, "%s", record.Value)
+			require.Equal(f, "1\n", serve(s, "/sales/"+orderOf(f, record.Value).Item).Body.String(), "%s", record.Value)
 		}
 		require.NotEmpty(f, unsent)
 		for _, record := range unsent {
-			require.FileExists(f, "mail/"+idOf(f, record.Value))
+			require.FileExists(f, "mail/"+orderOf(f, record.Value).ID)
 		}
 
 		past.RequireExpiring()
@@ -63,8 +60,8 @@ func TestTheServiceStartsOnAnOldCluster(t *testing.T) {
 	})
 }
 
-func idOf(t testing.TB, value []byte) string {
+func orderOf(t testing.TB, value []byte) Order {
 	var o Order
 	require.NoError(t, json.Unmarshal(value, &o))
-	return o.ID
+	return o
 }

@@ -59,14 +59,14 @@ func TestEveryDeclaredTopicIsBounded(t *testing.T) {
 	})
 }
 
-func TestMalformedRecordsDoNotStopTheIndex(t *testing.T) {
+func TestMalformedRecordsDoNotStopTheCount(t *testing.T) {
 	runShop(t, 1, func(f *feature.Fixture, call func(method, path, body string) int) {
 		f.Write(orders.Name, stele.PartitionOf([]byte("17"), 4), feature.Words("junk {}")...)
-		require.Equal(f, http.StatusOK, call("POST", "/orders", `{"ID":"17"}`))
+		require.Equal(f, http.StatusOK, call("POST", "/orders", `{"ID":"17","Item":"tea"}`))
 
 		f.Allow(time.Minute)
-		f.Until("the order is served", func() bool { return call("GET", "/orders/17", "") == http.StatusOK })
-		require.Equal(f, "junk {}", f.Text(unindexed))
+		f.Until("the order is counted", func() bool { return call("GET", "/sales/tea", "") == http.StatusOK })
+		require.Equal(f, "junk {}", f.Text(uncounted))
 	})
 }
 

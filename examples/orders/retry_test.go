@@ -18,6 +18,12 @@ import (
 	"github.com/stelelog/stele/topic/topictest"
 )
 
+func serve(s *service.Service, path string) *httptest.ResponseRecorder {
+	response := httptest.NewRecorder()
+	s.Mux.ServeHTTP(response, httptest.NewRequest(http.MethodGet, path, nil))
+	return response
+}
+
 func TestARepeatedOrderHasNoEffect(t *testing.T) {
 	t.Chdir(t.TempDir())
 	require.NoError(t, os.Mkdir("mail", 0o700))
@@ -35,12 +41,15 @@ func TestARepeatedOrderHasNoEffect(t *testing.T) {
 			response := httptest.NewRecorder()
 			s.Mux.ServeHTTP(response, httptest.NewRequest(http.MethodPost, "/orders", strings.NewReader(`{"ID":"17","Item":"`+item+`"}`)))
 			require.Equal(t, http.StatusOK, response.Code)
-			time.Sleep(20 * time.Second) // for any effect to show
 
 			entry, err := byID.Get(t.Context(), "17")
 			require.NoError(t, err)
 			revisions = append(revisions, entry.Revision)
 			require.Equal(t, revisions[0], entry.Revision)
+
+			time.Sleep(20 * time.Second) // for any effect to show
+			require.Equal(t, "1\n", serve(s, "/sales/tea").Body.String())
+			require.Equal(t, http.StatusNotFound, serve(s, "/sales/coffee").Code)
 
 			mail, err := os.ReadFile("mail/17")
 			require.NoError(t, err)

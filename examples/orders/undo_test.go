@@ -33,7 +33,7 @@ func (s *site) post(name string, from, to int) {
 	s.Helper()
 	for id := from; id < to; id++ {
 		s.await("200 OK", func() string {
-			response, err := http.Post("http://"+s.nodes[name].serve+"/orders", "application/json", strings.NewReader(fmt.Sprintf(`{"ID":"%d"}`, id)))
+			response, err := http.Post("http://"+s.nodes[name].serve+"/orders", "application/json", strings.NewReader(fmt.Sprintf(`{"ID":"%d","Item":"tea"}`, id)))
 			if err != nil {
 				return err.Error()
 			}
@@ -52,28 +52,30 @@ func TestUndo(t *testing.T) {
 	}
 	s.awaitCode("ready", "a", "b", "c")
 	s.order("a", 0, 10)
-	caughtUp := func() { s.await("lag 0\n", func() string { return s.stele("group", "describe", "-group", "by-id") }) }
+	caughtUp := func() { s.await("lag 0\n", func() string { return s.stele("group", "describe", "-group", "sales") }) }
 	caughtUp()
 
-	t.Log("skip orders that wait for the index, and undo that")
-	undelete := s.mistake("delete -topic _stele.kv.orders") // the program sets a grace period
+	t.Log("skip orders that wait to be counted, and undo that")
+	undelete := s.mistake("delete -topic _stele.kv.sales") // the program sets a grace period
 	s.post("b", 10, 20)
 	s.await("records skipped: 10\n", func() string {
-		return s.stele("group", "seek", "-group", "by-id", "-topic", "orders", "-to", "end", "-dry-run")
+		return s.stele("group", "seek", "-group", "sales", "-topic", "orders", "-to", "end", "-dry-run")
 	})
-	seekBack := s.mistake("group seek -group by-id -topic orders -to end")
+	seekBack := s.mistake("group seek -group sales -topic orders -to end")
 	caughtUp()
 	undelete()
 	s.order("c", 20, 21)
-	require.Contains(t, get(s.nodes["c"].serve, "/orders/15"), "404")
+	sold := func() string { return get(s.nodes["c"].serve, "/sales/tea") }
+	s.await("200 11\n", sold)
 	seekBack()
-	s.awaitOrders("c", 0, 21)
+	caughtUp()
+	s.await("200 21\n", sold) // the last order was delivered twice
 
 	t.Log("delete the topics permanently, and restore them from the archive")
 	s.stele("archive", "sync")
 	s.order("a", 21, 30) // the deletion has these archived
 	s.awaitMails(30)
-	require.Contains(t, s.stele("delete", "-topic", "orders", "-dry-run"), "affects: the group by-id")
+	require.Contains(t, s.stele("delete", "-topic", "orders", "-dry-run"), "affects: the group sales")
 	require.Contains(t, s.stele("delete", "-topic", "emails", "-dry-run"), "affects: its queue sender")
 	undos := []func(){
 		s.mistake("delete -topic orders -grace 0"),
@@ -87,6 +89,7 @@ func TestUndo(t *testing.T) {
 	s.post("b", 30, 40)
 	s.awaitOrders("c", 0, 40)
 	s.awaitMails(40)
+	s.await("200 40\n", sold)
 
 	var want, got []string
 	for line := range strings.Lines(s.stele("scan", "-topic", "orders")) {

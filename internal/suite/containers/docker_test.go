@@ -21,12 +21,13 @@ import (
 
 // The images that .ci/images builds.
 const (
-	ordersImage  = "stele-test-orders"
-	releaseImage = "stele-test-release" // the same program, of the last release
-	hangingImage = "stele-test-hanging" // a user's build of it, whose setup never returns
-	defaultImage = "stele-test-default"
-	bucketsImage = "stele-test-buckets"
-	systemdImage = "stele-test-systemd"
+	ordersImage   = "stele-test-orders"
+	releaseImage  = "stele-test-release"  // the same program, of the last release
+	upgradedImage = "stele-test-upgraded" // the last release's program, with this library
+	hangingImage  = "stele-test-hanging"  // a user's build of it, whose setup never returns
+	defaultImage  = "stele-test-default"
+	bucketsImage  = "stele-test-buckets"
+	systemdImage  = "stele-test-systemd"
 )
 
 // patience limits a wait for which the manual promises no time.

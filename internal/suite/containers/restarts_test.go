@@ -65,14 +65,14 @@ func TestARollingUpgradeAndRollback(t *testing.T) {
 	t.Parallel()
 	p := newProject(t)
 
-	// docs/upgrading.md: a rollback needs the cluster version of the old release.
+	// docs/upgrading.md: a rollback needs the cluster version of the old release, and so a program that uses no newer feature.
 	releases := strings.TrimSpace(shipped(t, ".ci/releases"))
 	version := releases[strings.LastIndex(releases, ":")+1:]
 	p.edit("x-settings: &settings\n", "x-settings: &settings\n  STELE_MAX_VERSION: \""+version+"\"\n")
 	p.edit(ordersImage, releaseImage)
 	l := p.start()
 
-	for _, change := range [][2]string{{releaseImage, ordersImage}, {ordersImage, releaseImage}} {
+	for _, change := range [][2]string{{releaseImage, upgradedImage}, {upgradedImage, releaseImage}} {
 		image := change[1]
 		p.edit(change[0], image)
 		l.during(t, "rolling to "+image, plannedPause, founders, func() {
