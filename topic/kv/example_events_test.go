@@ -6,19 +6,23 @@ import (
 	"fmt"
 	"net/url"
 
+	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/topic/kv"
 )
 
 // streamPrefix escapes the name, so that no stream's prefix begins another's.
 func streamPrefix(stream string) string { return "events/" + url.PathEscape(stream) + "/" }
 
-// appendEvents adds all events or none. seen is the number that the caller has read from the stream. If there
-// are more by now, the error is kv.ErrConflict. After an unknown outcome, read the stream to see who won.
+// appendEvents stores and publishes all events or none. seen is the number that the caller has read from the stream.
+// If there are more by now, the error is kv.ErrConflict. After an unknown outcome, read the stream to see who won.
 func appendEvents(ctx context.Context, store *kv.Store, stream string, seen int, events ...string) error {
 	var ops []kv.Op
 	for i, event := range events {
 		key := fmt.Sprintf("%s%019d", streamPrefix(stream), seen+i) // keys sort as text
-		ops = append(ops, kv.Put(key, []byte(event)).If(0))
+		ops = append(ops,
+			kv.Put(key, []byte(event)).If(0),
+			kv.Produce("events", stele.Record{Key: []byte(stream), Value: []byte(event)}),
+		)
 	}
 	_, err := store.Commit(ctx, ops...)
 	return err
@@ -36,7 +40,7 @@ func readEvents(ctx context.Context, store *kv.Store, stream string) (events []s
 }
 
 // An event store has a key for each event, so only writers of the same stream conflict. It keeps all events,
-// because they are the state. A projection calls Follow with the prefix "events/".
+// because they are the state. A projection consumes the topic "events", with Store.Consumer.
 func Example_eventStore() {
 	ctx, store, done := exampleStore()
 	defer done()

@@ -111,12 +111,52 @@ func ExampleStore_Modify() {
 	// Output: 42
 }
 
-// exampleStore returns a store on a new node, with pairs of keys and values.
+// Move a key and publish that, both or neither.
+func ExampleStore_Transact() {
+	ctx, store, done := exampleStore("open/7", "tea")
+	defer done()
+	_, err := store.Transact(ctx, func(ctx context.Context, tx *kv.Tx) error {
+		order, err := tx.Get(ctx, "open/7")
+		if err != nil {
+			return err
+		}
+		tx.Add(
+			kv.Delete("open/7"),
+			kv.Put("shipped/7", order.Value),
+			kv.Produce("events", stele.Record{Key: []byte("7"), Value: []byte("shipped")}),
+		)
+		return nil
+	})
+	check(err)
+
+	order, err := store.Get(ctx, "shipped/7")
+	check(err)
+	fmt.Printf("shipped %s\n", order.Value)
+	// Output: shipped tea
+}
+
+// Get the latest orders.
+func ExampleStore_List() {
+	ctx, store, done := exampleStore("order/001", "tea", "order/002", "jam", "order/003", "rye")
+	defer done()
+	page, err := store.List(ctx, "order/", kv.ListConfig{Reverse: true, Limit: 2})
+	check(err)
+	for _, e := range page.Entries {
+		fmt.Printf("%s is %s\n", e.Key, e.Value)
+	}
+	// Output:
+	// order/003 is rye
+	// order/002 is jam
+}
+
+// exampleStore returns a store with pairs of keys and values, on a new node that has the topic "events".
 func exampleStore(pairs ...string) (_ context.Context, _ *kv.Store, done func()) {
 	ctx := context.Background()
 	dir, err := os.MkdirTemp("", "stele")
 	check(err)
 	node, err := stele.Open(ctx, stele.Config{Dir: dir})
+	check(err)
+	_, err = node.EnsureTopic(ctx, "events", stele.TopicConfig{})
 	check(err)
 	store, err := kv.Open(ctx, node, "config", kv.Config{})
 	check(err)
