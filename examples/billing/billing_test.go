@@ -109,6 +109,19 @@ func (s *site) store(node int) *kv.Store {
 	return store
 }
 
+// work handles a queue's next job on a node, and does not acknowledge it.
+func (s *site) work(node int, topic string, handle func(context.Context, stele.QueueMessage) error) stele.QueueMessage {
+	ctx, cancel := context.WithTimeout(s.Context(), time.Minute)
+	defer cancel()
+	q, err := s.cluster.Node(node).OpenQueue(ctx, topic, queueName)
+	require.NoError(s, err)
+
+	leased, err := q.Receive(ctx, 1)
+	require.NoError(s, err)
+	require.NoError(s, handle(ctx, leased[0]))
+	return leased[0]
+}
+
 func (s *site) events() (all []Event) {
 	reader, err := s.cluster.Node(0).NewTopicReader(s.Context(), stele.TopicReaderConfig{Topics: []string{events.Name}, StopAtEnd: true})
 	require.NoError(s, err)
@@ -187,9 +200,16 @@ func TestTenantsTakeTurns(t *testing.T) {
 			s.charge(fmt.Sprint("big/", n), 1, 10)
 		}
 		s.open("small/ann")
-		s.charge("small/ann", 1, 10)
-
+		require.NoError(s, s.service.Stop(s.Context()))
 		require.NoError(s, s.queue(jobs.Name).Resume(s.Context()))
+
+		// The small tenant comes when the big one has had its first turn.
+		b := newBilling(s.store(0))
+		turn := s.work(0, jobs.Name, jobs.StoreWorker(b.store, b.runJob))
+		require.NoError(s, s.queue(jobs.Name).Ack(s.Context(), turn))
+		require.NoError(s, b.submit(s.Context(), Charge{Account: AccountID{"small", "ann"}, ID: "1", Cents: 10}))
+
+		s.start()
 		s.until("all are charged", func() bool { return len(s.events()) == backlog+1 })
 		place := slices.IndexFunc(s.events(), func(e Event) bool { return e.Account.Tenant == "small" })
 		require.Less(s, place, backlog/2, "the small tenant has waited for the backlog of the big one")
@@ -316,25 +336,16 @@ func TestACrashChargesOnce(t *testing.T) {
 		require.NoError(s, s.service.Stop(s.Context()))
 		require.NoError(s, s.queue(jobs.Name).Resume(s.Context()))
 
-		ctx, cancel := context.WithTimeout(s.Context(), time.Minute)
-		defer cancel()
 		b := newBilling(s.store(1))
-		work := func(topic string, handle func(context.Context, stele.QueueMessage) error) {
-			q, err := s.cluster.Node(1).OpenQueue(ctx, topic, queueName)
-			require.NoError(s, err)
-			leased, err := q.Receive(ctx, 1)
-			require.NoError(s, err)
-			require.NoError(s, handle(ctx, leased[0]))
-		}
-		work(jobs.Name, jobs.StoreWorker(b.store, b.runJob))
-		work(jobs.Name, jobs.StoreWorker(b.store, b.runJob))
+		s.work(1, jobs.Name, jobs.StoreWorker(b.store, b.runJob))
+		s.work(1, jobs.Name, jobs.StoreWorker(b.store, b.runJob))
 
 		// Bring the first timer forward.
 		due, err := steps.ScheduleOp(schedule.Item{ID: timerID(ann), After: time.Second}, Step{Account: ann, Debt: 1})
 		require.NoError(s, err)
-		_, err = b.store.Commit(ctx, due)
+		_, err = b.store.Commit(s.Context(), due)
 		require.NoError(s, err)
-		work(steps.Name, steps.StoreWorker(b.store, b.runStep))
+		s.work(1, steps.Name, steps.StoreWorker(b.store, b.runStep))
 		s.await("acme/ann", "charged1 reminded")
 		s.cluster.Kill(1)
 
