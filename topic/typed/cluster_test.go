@@ -84,7 +84,7 @@ func TestCounterUnderRedelivery(t *testing.T) {
 		require.NoError(t, second.Close(ctx))
 
 		got := map[string]Total{}
-		for e, err := range typed.JSONStore[Total](r.store).All(ctx, "total/") {
+		for e, err := range typed.JSONStore[Total](r.store).All(ctx, "") {
 			require.NoError(t, err)
 			got[e.Key] = e.Value
 		}

@@ -8,10 +8,11 @@ import (
 	"github.com/stelelog/stele/topic/schedule"
 )
 
-// GetIn is like [Store.Get] within a transaction of s.KV, as [kv.Tx.Get] is.
+// GetIn is like [Store.Get] within a transaction of s.KV, as [kv.Tx.Get] is. The transaction of another
+// store gets a *stele.InvalidError, and commits nothing.
 func (s Store[T]) GetIn(ctx context.Context, tx *kv.Tx, key string) (Entry[T], error) {
-	if tx == nil {
-		return Entry[T]{}, nilTx()
+	if err := s.checkTx(tx); err != nil {
+		return Entry[T]{}, err
 	}
 
 	e, err := tx.Get(ctx, key)
@@ -24,16 +25,32 @@ func (s Store[T]) GetIn(ctx context.Context, tx *kv.Tx, key string) (Entry[T], e
 // PutIn adds the result of [Store.Op] to a transaction of s.KV. After an error, the transaction
 // commits nothing, even if its function ignores the error.
 func (s Store[T]) PutIn(tx *kv.Tx, key string, v T) error {
+	if err := s.checkTx(tx); err != nil {
+		return err
+	}
+
 	op, err := s.Op(key, v)
 	return add(tx, op, err)
 }
 
+// checkTx fails the transaction of another store, which would read and write that store's keys.
+func (s Store[T]) checkTx(tx *kv.Tx) error {
+	err := s.check()
+	if err == nil && (tx == nil || !kv.Internals().Belongs(tx, s.KV)) {
+		err = &stele.InvalidError{Field: "tx", Value: "not of this store", Allowed: "a transaction of Store.KV"}
+	}
+	if err != nil && tx != nil {
+		tx.Add(kv.Internals().Failed(err))
+	}
+	return err
+}
+
 // Op returns the [kv.Produce] that appends v to the topic, for [kv.Store.Commit]. The outcome of an
-// error is Refused, and a commit refuses the Op that is returned with it.
+// error is Refused, and a commit of the Op that comes with it returns that error.
 func (t Topic[T]) Op(v T) (kv.Op, error) {
 	r, err := t.borrowedRecord(v)
 	if err != nil {
-		return kv.Op{}, err
+		return failed(err)
 	}
 	return kv.Produce(t.Name, r), nil
 }
@@ -50,7 +67,7 @@ func (t Topic[T]) ProduceIn(tx *kv.Tx, v T) error {
 func (t Topic[T]) ScheduleOp(it schedule.Item, v T) (kv.Op, error) {
 	r, err := t.borrowedRecord(v)
 	if err != nil {
-		return kv.Op{}, err
+		return failed(err)
 	}
 
 	it.Topic = t.Name
@@ -65,11 +82,13 @@ func (t Topic[T]) ScheduleIn(tx *kv.Tx, it schedule.Item, v T) error {
 	return add(tx, op, err)
 }
 
-// add adds op to tx even if its encoding has failed with err. It is then the zero Op, which has no
-// key and makes the store refuse the whole commit.
+// failed returns an Op that makes its whole commit fail with err, in case the caller ignores err.
+func failed(err error) (kv.Op, error) { return kv.Internals().Failed(err), err }
+
+// add adds op to tx even with an error, since op is then the result of failed.
 func add(tx *kv.Tx, op kv.Op, err error) error {
 	if tx == nil {
-		return nilTx()
+		return &stele.InvalidError{Field: "tx", Value: "nil", Allowed: "a transaction of kv.Store.Transact"}
 	}
 
 	tx.Add(op)
@@ -119,8 +138,4 @@ func checkHandler[T any](store *kv.Store, handle func(context.Context, *kv.Tx, T
 		return nilFunc("handle")
 	}
 	return nil
-}
-
-func nilTx() error {
-	return &stele.InvalidError{Field: "tx", Value: "nil", Allowed: "a transaction of kv.Store.Transact"}
 }

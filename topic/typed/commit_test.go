@@ -93,17 +93,37 @@ func TestAFailedEncodingCommitsNothing(t *testing.T) {
 				require.ErrorAs(t, add(tx), new(*json.UnsupportedValueError), name)
 				return nil // ignores the error
 			})
-			require.Error(t, err, name)
+			require.ErrorAs(t, err, new(*json.UnsupportedValueError), name)
 			require.Equal(t, stele.OutcomeRefused, stele.OutcomeOf(err), name)
 		}
 
 		op, _ := keys.Op("b", nan)
 		_, err := r.store.Commit(ctx, kv.Put("a", nil), op.If(0).WithTTL(time.Hour))
-		require.ErrorAs(t, err, new(*stele.InvalidError))
+		require.ErrorAs(t, err, new(*json.UnsupportedValueError))
 
 		_, err = keys.Get(ctx, "a")
 		require.ErrorIs(t, err, kv.ErrNotFound)
 		require.Empty(t, r.written(t, ctx, "orders"))
+	})
+}
+
+func TestATransactionBelongsToOneStore(t *testing.T) {
+	run(t, 1, func(t *testing.T, ctx context.Context, r rig) {
+		put := func(name string) error {
+			store, err := kv.Open(ctx, r.node, name, kv.Config{})
+			require.NoError(t, err)
+			numbers := typed.JSONStore[int](store)
+
+			_, err = r.store.Transact(ctx, func(ctx context.Context, tx *kv.Tx) error {
+				tx.Add(kv.Put("a", []byte("1")))
+				_, readErr := numbers.GetIn(ctx, tx, "a")
+				require.Equal(t, readErr, numbers.PutIn(tx, "b", 1))
+				return nil
+			})
+			return err
+		}
+		require.ErrorAs(t, put("another"), new(*stele.InvalidError))
+		require.NoError(t, put("totals"), "another handle of the same store")
 	})
 }
 

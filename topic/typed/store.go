@@ -35,7 +35,7 @@ func JSONStore[T any](store *kv.Store) Store[T] {
 type Entry[T any] struct {
 	Key      string
 	Value    T
-	Revision kv.Revision // 0 if the key is absent, or the transaction that reads it has written it
+	Revision kv.Revision // 0 if the key is absent
 	Expires  time.Time   // zero without a TTL
 }
 
@@ -52,12 +52,12 @@ func (s Store[T]) check() error {
 }
 
 // Op returns the [kv.Put] that sets a key to v, for [Store.Modify] and [kv.Store.Commit]. Add a
-// condition or a TTL with its methods. The outcome of an error is Refused, and a commit refuses the
-// Op that is returned with it.
+// condition or a TTL with its methods. The outcome of an error is Refused, and a commit of the Op
+// that comes with it returns that error.
 func (s Store[T]) Op(key string, v T) (kv.Op, error) {
 	value, err := s.encode(v)
 	if err != nil {
-		return kv.Op{}, err
+		return failed(err)
 	}
 	return kv.Put(key, value), nil
 }
