@@ -2,12 +2,9 @@ package backup
 
 import (
 	"context"
-	"slices"
-	"time"
 
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/engine/store/leasestate"
 	"github.com/stelelog/stele/internal/since"
 )
@@ -15,25 +12,9 @@ import (
 // Two restores of one backup have the same log, and would hand out the same fencing tokens. A restore
 // therefore ends the log of each set of leases with a command that has its time.
 
-// versionWait is how long a restore of leases waits for the cluster version that has this command.
-const versionWait = 10 * time.Second
-
 // restoresLeases reports whether a topic of the backup is a set of leases that is to be restored.
 func (r *restore) restoresLeases(t topicHeader) bool {
 	return leasestate.Holds(t.name, t.config) && r.wants(t.name)
-}
-
-// awaitVersion gives a new cluster the time to raise its version, if c's current backup has leases. It waits
-// only once, because a cluster in mid-upgrade can keep its version for days.
-func (r *restore) awaitVersion(ctx context.Context, c *chain) {
-	if r.awaitedVersion || !slices.ContainsFunc(c.header.topics, r.restoresLeases) {
-		return
-	}
-	r.awaitedVersion = true
-
-	ctx, cancel := clock.CancelAfter(ctx, versionWait)
-	defer cancel()
-	_, _ = r.node.Internals().Await(ctx, "backup.Restore", since.RestoredTokens) // the later steps check the version
 }
 
 // restoreTokens makes the tokens of each set of leases greater than those of earlier restores.
