@@ -261,6 +261,7 @@ func TestAStoreFromAnOlderClusterCanProduce(t *testing.T) {
 }
 
 func TestAStoreThatDoesNotRespondIsBackedUp(t *testing.T) {
+	longtest.SkipSlow(t)
 	testcluster.Run(t, testcluster.Options{NoMetadataHashes: true}, func(c *testcluster.Cluster) {
 		c.StartAll()
 		s := newSite(c.T, feature.On(c.T, c.Node(0)))
@@ -309,8 +310,10 @@ func TestACopyOfAStoreDeliversNothing(t *testing.T) {
 		s.create("reminders", stele.TopicConfig{})
 		s.ok(s.store("billing").Put(s.ctx, "charged/0", []byte("x")))
 
-		// The backup has an overdue timer and an undelivered job, and then a log that takes many reads to apply.
 		s.order(1, reminder(1))
+		short, _ := s.backup("")
+
+		// The next backup has a timer that will be overdue and an undelivered job, in a snapshot that more commands follow.
 		s.ok(s.store("orders").Commit(s.ctx, kv.Schedule(schedule.Item{Topic: "jobs", After: time.Second, Record: numbers(2, 1)[0]})))
 		require.NoError(t, s.node().DeleteTopic(s.ctx, "jobs", stele.WithGrace(time.Hour)))
 		time.Sleep(2 * time.Second)
@@ -328,9 +331,11 @@ func TestACopyOfAStoreDeliversNothing(t *testing.T) {
 		require.Equal(t, []int{0}, s.keys("billing.copy", "charged/"))
 
 		cfg := copyOf(ordersTopic)
-		err := s.restore(cfg, file)
-		require.ErrorAs(t, err, new(*stele.InvalidError))
-		require.ErrorContains(t, err, "(NoScheduled)")
+		for _, refused := range [][]byte{short, file} {
+			err := s.restore(cfg, refused)
+			require.ErrorAs(t, err, new(*stele.InvalidError))
+			require.ErrorContains(t, err, "(NoScheduled)")
+		}
 
 		cfg.NoScheduled = true
 		require.NoError(t, s.restore(cfg, file))
@@ -393,32 +398,21 @@ func TestAStoreDeliversToARestoredDestination(t *testing.T) {
 	})
 }
 
-// chargedWithoutAck returns a backup in which a job is charged, but not acknowledged.
-func (s *site) chargedWithoutAck() []byte {
-	s.create("jobs", stele.TopicConfig{})
-	q := s.queue("jobs", stele.QueueConfig{})
-	s.order(1)
-	s.charge(s.receive(q, 1)[0])
-	file, _ := s.backup("")
-	return file
-}
-
 func TestARestoreDoesNotRepeatTheCommitOfAHandler(t *testing.T) {
-	withSites(t, 1, 1, func(t *testing.T, source, target *site) {
-		require.NoError(t, target.restore(RestoreConfig{}, source.chargedWithoutAck()))
-		target.workOff("jobs")
-		require.EqualValues(t, 1, target.queueStatus(target.queue("jobs", stele.QueueConfig{})).Acked)
-		require.Equal(t, []int{1}, target.keys("billing", "charged/"))
-	})
-}
+	virtual.Test(t, func(t *testing.T) {
+		source := start(t, 1)
+		source.create("jobs", stele.TopicConfig{})
+		q := source.queue("jobs", stele.QueueConfig{})
+		source.order(1)
+		source.charge(source.receive(q, 1)[0])
+		file, _ := source.backup("")
 
-// The manual states this limit.
-func TestARenamedQueueForgetsWhatWasHandled(t *testing.T) {
-	withSites(t, 1, 1, func(t *testing.T, source, target *site) {
-		require.NoError(t, target.restore(RestoreConfig{Rename: map[string]string{"jobs": "j"}}, source.chargedWithoutAck()))
-		target.workOff("j")
-		charged, err := target.store("billing").Get(target.ctx, "charged/1")
-		require.NoError(t, err)
-		require.Equal(t, "xx", string(charged.Value))
+		for _, name := range []string{"jobs", "renamed"} {
+			target := start(t, 1)
+			require.NoError(t, target.restore(RestoreConfig{Rename: map[string]string{"jobs": name}}, file))
+			target.workOff(name)
+			require.EqualValues(t, 1, target.queueStatus(target.queue(name, stele.QueueConfig{})).Acked)
+			require.Equal(t, []int{1}, target.keys("billing", "charged/"))
+		}
 	})
 }
