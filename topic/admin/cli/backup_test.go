@@ -5,12 +5,19 @@ package cli
 import (
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/topic/archive"
+	"github.com/stelelog/stele/topic/kv"
+	"github.com/stelelog/stele/topic/schedule"
 )
 
 func TestBackupAndRestore(t *testing.T) {
@@ -113,5 +120,46 @@ func TestAChainLosesNoTopicInSilence(t *testing.T) {
 		require.Zero(t, code, errs)
 		require.JSONEq(t, `{"topics":["t"],"left_out":["old"]}`, out)
 		require.Contains(t, errs, "left out because the last backup lacks them: old\n")
+	}
+}
+
+func TestACopyOfAStoreNamesItsFlag(t *testing.T) {
+	t.Parallel()
+	lone := startLone(t)
+	ctx := t.Context()
+	_, err := lone.node.Internals().Await(ctx, "test", since.StoreRecords)
+	require.NoError(t, err)
+	_, err = lone.node.CreateTopic(ctx, "events", stele.TopicConfig{})
+	require.NoError(t, err)
+	store, err := kv.Open(ctx, lone.node, "shop", kv.Config{})
+	require.NoError(t, err)
+	_, err = store.Commit(ctx, kv.Schedule(schedule.Item{Topic: "events", After: time.Hour}))
+	require.NoError(t, err)
+
+	file := filepath.Join(t.TempDir(), "full")
+	mustRun(t, "", "backup", "-out", file, "-http", lone.url)
+	dir := t.TempDir()
+	archiver, err := archive.Start(ctx, lone.node, archive.Dir(dir), archive.Config{})
+	require.NoError(t, err)
+	defer archiver.Close()
+	require.NoError(t, archive.Sync(ctx, lone.node))
+
+	for name, c := range map[string]struct{ command, files []string }{
+		"from-file":    {[]string{"restore"}, []string{file}},
+		"from-archive": {[]string{"archive", "restore", "-store", dir}, nil},
+	} {
+		args := append(c.command, "-http", lone.url, "-topics", store.Topic(), "-rename", store.Topic()+"=_stele.kv."+name)
+		code, _, errs := runHere(ctx, nil, slices.Concat(args, c.files)...)
+		require.Equal(t, 1, code, errs)
+		require.Contains(t, errs, "(-no-scheduled)")
+		require.NotContains(t, errs, "RestoreConfig")
+
+		code, _, errs = runHere(ctx, nil, slices.Concat(args, []string{"-no-scheduled"}, c.files)...)
+		require.Zero(t, code, errs)
+		copied, err := kv.Open(ctx, lone.node, name, kv.Config{})
+		require.NoError(t, err)
+		status, err := copied.Scheduler().Status(ctx)
+		require.NoError(t, err)
+		require.Zero(t, status)
 	}
 }
