@@ -21,6 +21,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/topic/kv"
@@ -92,7 +93,7 @@ func TestErasure(t *testing.T) {
 				e.pass(erasureAge-time.Minute, true, nil)
 				remove()
 				e.pass(eraseWithin, variant.steady, variant.disturb)
-				e.checkFound([]string{"kept key", "kept record"})
+				e.checkFound([]string{"kept key", "kept record", "kept timer"})
 				e.checkLiveData()
 			})
 		})
@@ -162,6 +163,15 @@ func (e *erasure) plant() (remove func()) {
 
 	e.ok(e.store.Commit(ctx, kv.Put("deleted", e.value("deleted key")), kv.Put("replaced", e.value("replaced key")),
 		kv.Put("expires", e.value("expired key")).WithTTL(erasureAge), kv.Put("kept", e.value("kept key"))))
+	e.ok(e.store.Commit(ctx,
+		kv.Produce("trimmed", e.record("event of a commit", "")),
+		kv.Schedule(schedule.Item{Topic: "aged", After: time.Second, Record: e.record("delivered timer of a commit", "")}),
+		kv.Schedule(schedule.Item{ID: "canceled", Topic: "aged", After: 100 * time.Hour, Record: e.record("canceled timer of a commit", "")}),
+		kv.Schedule(schedule.Item{Topic: "aged", After: 100 * time.Hour, Record: stele.Record{Value: e.value("kept timer")}})))
+	keyless, err := kv.Open(ctx, node, "keyless", kv.Config{}) // it has no history whose trimming would cause a snapshot
+	require.NoError(e.T, err)
+	e.ok(keyless.Commit(ctx,
+		kv.Schedule(schedule.Item{ID: "canceled", Topic: "aged", After: 100 * time.Hour, Record: e.record("timer without keys", "")})))
 	doomed, err := kv.Open(ctx, node, "doomed", kv.Config{})
 	require.NoError(e.T, err)
 	e.ok(doomed.Put(ctx, "k", e.value("deleted store")))
@@ -193,11 +203,13 @@ func (e *erasure) plant() (remove func()) {
 	return func() {
 		require.NoError(e.T, jobs.Ack(ctx, receive(2)...))
 		e.ok(e.producer.Produce(ctx, "compacted", stele.Record{Key: []byte("person")}))
-		require.NoError(e.T, node.DeleteRecords(ctx, stele.TopicPartition{Topic: "trimmed"}, 1))
-		require.NoError(e.T, node.DeleteTopic(ctx, "deleted"))
+		require.NoError(e.T, node.DeleteRecords(ctx, stele.TopicPartition{Topic: "trimmed"}, 2))
 		require.NoError(e.T, node.DeleteTopic(ctx, doomed.Topic()))
 		e.ok(e.store.Commit(ctx, kv.Delete("deleted"), kv.Put("replaced", []byte("new"))))
 		e.ok(scheduler.Cancel(ctx, "canceled"))
+		e.ok(e.store.Commit(ctx, kv.Unschedule("canceled")))
+		e.ok(keyless.Commit(ctx, kv.Unschedule("canceled"), kv.Produce("deleted", e.record("brief event", ""))))
+		require.NoError(e.T, node.DeleteTopic(ctx, "deleted"))
 		// The longest chain begins with a value that is deleted as soon as it is written.
 		e.ok(e.store.Put(ctx, "brief", e.value("brief key")))
 		require.NoError(e.T, e.store.Delete(ctx, "brief"))
@@ -327,4 +339,21 @@ func (e *erasure) checkLiveData() {
 	problems, err := e.Node(0).Problems(ctx)
 	require.NoError(e.T, err)
 	require.Empty(e.T, problems)
+}
+
+// The manual warns of this: a store's log has the records of its commits, whatever happens to their own topic.
+func TestAReaderOfAStoresTopicSeesItsRecords(t *testing.T) {
+	feature.Run(t, 1, func(f *feature.Fixture) {
+		f.Create("events", stele.TopicConfig{})
+		store, err := kv.Open(f.Ctx, f.Current(), "people", kv.Config{})
+		require.NoError(f, err)
+		f.OK(store.Commit(f.Ctx,
+			kv.Produce("events", stele.Record{Value: []byte("an event")}),
+			kv.Schedule(schedule.Item{Topic: "events", After: time.Hour, Record: stele.Record{Value: []byte("a timer")}})))
+		require.NoError(f, f.Current().DeleteTopic(f.Ctx, "events"))
+
+		log := f.Text(store.Topic())
+		require.Contains(f, log, "an event")
+		require.Contains(f, log, "a timer")
+	})
 }
