@@ -49,6 +49,7 @@ func TestMain(m *testing.M) {
 	must(json.Unmarshal([]byte(text), &n.spec))
 	must(rpc.Register(n))
 	must(rpc.Register(&LargeNode{spec: n.spec}))
+	must(rpc.Register(&BankNode{spec: n.spec}))
 	rpc.ServeConn(pipes{os.Stdin, os.Stdout})
 }
 
