@@ -200,5 +200,5 @@ func (x *archiveWorkload) checkPoint(store archive.Store, point archive.Point, c
 	if err != nil {
 		return err
 	}
-	return checkTransactions(writes, nil, logs[0], logs[1])
+	return errors.Join(checkTransactions(writes, nil, logs[0], logs[1]), x.p.checkRestoredBank(ctx, c.Node(0), complete))
 }

@@ -69,6 +69,9 @@ func (p *program) recoverByForce() {
 			}
 			return err
 		})
+		if w, ok := r.workload.(*bankWorkload); ok {
+			w.checkRecovered(c.Node(survivor))
+		}
 		c.T.Logf("%s: %d records after a forced recovery", r.name, len(written))
 	}
 }

@@ -48,6 +48,7 @@ type workloadTopic struct {
 
 var workloads = map[string]func(*trial) workload{
 	"acks":       newAcksWorkload,
+	"bank":       newBankWorkload,
 	"compaction": newCompactionWorkload,
 	"controls":   newControlsWorkload,
 	"dedup":      newDedupWorkload,
