@@ -298,6 +298,10 @@ func storeCalls(ctx context.Context, n *stele.Node) []call {
 			return then(state.Open(ctx, n, "s", nothing{}, state.Config{}))(func(r *state.Replica[int]) error { defer r.Close(ctx); return f(r) })
 		}
 	}
+	readAndWrite := func(ctx context.Context, tx *kv.Tx) error {
+		tx.Add(kv.Put("t", nil))
+		return errOf(tx.Get(ctx, "k"))
+	}
 	lead := func(r *state.Replica[int]) error {
 		return then(r.Lead(ctx, 1))(func(l *state.Leader[int]) error { return cmp.Or(errOf(l.Propose(ctx, nil)), l.Read(ctx, nil)) })
 	}
@@ -321,6 +325,21 @@ func storeCalls(ctx context.Context, n *stele.Node) []call {
 			return errOf(store.Modify(ctx, "m", func(kv.Entry) (kv.Op, error) { return kv.Put("m", nil), nil }))
 		}},
 		{"kv.Commit", "write kv:s", func() error { return errOf(store.Commit(ctx, kv.Put("d", nil))) }},
+		{"kv.Commit with records", "write kv:s, write topic:in, write topic:out", func() (err error) {
+			timer := schedule.Item{ID: "i", Topic: "in", After: 24 * time.Hour}
+			revision, err = store.Commit(ctx, kv.Put("e", nil), kv.Produce("out", record), kv.Schedule(timer))
+			return err
+		}},
+		{"kv.Wait", "write kv:s", func() error { return store.Wait(ctx, revision, "out") }},
+		{"kv.Scheduler", "view kv:s", func() error { return first(store.Scheduler().All(ctx)) }},
+		{"kv.Commit that unschedules", "write kv:s", func() error { return errOf(store.Commit(ctx, kv.Unschedule("i"))) }},
+		{"kv.Transact", "view kv:s, write kv:s", func() error { return errOf(store.Transact(ctx, readAndWrite)) }},
+		{"kv.Worker", "view kv:s, write kv:s", func() error {
+			return store.Worker(func(ctx context.Context, tx *kv.Tx, _ stele.QueueMessage) error { return readAndWrite(ctx, tx) })(ctx, stele.QueueMessage{})
+		}},
+		{"kv.Consumer", "view kv:s, write kv:s", func() error {
+			return store.Consumer(func(ctx context.Context, tx *kv.Tx, _ stele.ConsumerRecord) error { return readAndWrite(ctx, tx) })(ctx, stele.ConsumerRecord{})
+		}},
 		{"kv.Delete", "write kv:s", func() error { return store.Delete(ctx, "d") }},
 		{"kv.DeletePrefix", "write kv:s", func() error { return errOf(store.DeletePrefix(ctx, "m")) }},
 		{"lease.Open", "create lease:s", func() (err error) { leases, err = lease.Open(ctx, n, "s", lease.Config{}); return err }},

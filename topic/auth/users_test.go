@@ -301,6 +301,17 @@ var users = map[string]func(*world){
 			expect(get(later.Cancel(w.Ctx, "i")), "a canceled item")
 		})
 	},
+	"Commits keys of config with records and timers for emails, and waits for the records": func(w *world) {
+		w.OK(kv.Open(w.Ctx, w.nodes[0], "config", kv.Config{}))
+		store := get(kv.Open(w.Ctx, w.n, "config", kv.Config{}))
+		timer := kv.Schedule(schedule.Item{ID: "i", Topic: "emails", After: time.Hour})
+		w.repeatedly(func() {
+			w.grows("emails", func() {
+				try(store.Wait(w.Ctx, get(store.Commit(w.Ctx, kv.Put("k", nil), kv.Produce("emails", record), timer))))
+			})
+			get(store.Commit(w.Ctx, kv.Unschedule("i")))
+		})
+	},
 	"Follows the state machine ledger": func(w *world) {
 		r := w.openLedger()
 		w.repeatedly(func() {

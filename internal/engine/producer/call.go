@@ -149,6 +149,7 @@ type pendingBatch struct {
 	sent      bool      // sent at least once
 	handedOff bool      // a local partition owns data; copy it before changing it
 	unknown   bool      // an attempt may have appended it
+	denied    bool      // it was in a request that was denied; see denied.go
 	renewed   int       // times that it got a new producer ID or epoch
 	timeouts  int       // remote attempts that got no response
 	excused   int       // failed uploads that did not count as waiting; see excuseUploadLocked
@@ -164,5 +165,5 @@ type pendingBatch struct {
 
 	share     *share // the split call that its last call is a piece of, or nil
 	abandoned error  // why an earlier piece of that split call failed
-	withdrawn []bool // by call: canceled, and to be removed from data; nil if none is
+	withdrawn []bool // by call: canceled or denied, and to be removed from data; nil if none is
 }

@@ -270,10 +270,14 @@ func (q *queue) withdrawLocked(c *call) bool {
 	return true
 }
 
-// dropWithdrawnLocked removes the records of canceled calls and closes the gaps they leave in the
+func (q *queue) hasWithdrawnLocked() bool {
+	return slices.ContainsFunc(q.mu.batches, func(b *pendingBatch) bool { return b.withdrawn != nil })
+}
+
+// dropWithdrawnLocked removes the records of canceled and denied calls, and closes the gaps they leave in the
 // sequence.
 func (q *queue) dropWithdrawnLocked(out []completion) []completion {
-	if !slices.ContainsFunc(q.mu.batches, func(b *pendingBatch) bool { return b.withdrawn != nil }) {
+	if !q.hasWithdrawnLocked() {
 		return out
 	}
 
@@ -295,7 +299,7 @@ func (q *queue) dropWithdrawnLocked(out []completion) []completion {
 	return out
 }
 
-// reencode encodes b without the records of its canceled calls.
+// reencode encodes b without the records of its withdrawn calls.
 func (q *queue) reencode(b *pendingBatch) error {
 	builders := q.p.env.Builders
 	builder := builders.Get(q.p.env.Clock.Now())

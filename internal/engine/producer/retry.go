@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/stelelog/stele/internal/backoff"
@@ -18,8 +19,15 @@ import (
 // maxRenewed is how often a batch gets a new producer ID or epoch before its calls fail.
 const maxRenewed = 3
 
+// errRenewed ends a batch that cannot be resent, if the success of an earlier one has cleared the queue's last error.
+var errRenewed = errors.New("topic: the producer needed a new identity before the batch was acknowledged")
+
 // failedLocked handles a failed attempt: it ends the queue, drops the batch or starts a retry.
 func (q *queue) failedLocked(out []completion, b *pendingBatch, err error) []completion {
+	if out, ok := q.withdrawDeniedLocked(out, b, err); ok {
+		return out
+	}
+
 	outcome := raftlog.OutcomeOf(err)
 	var fenced *record.FencedError
 	switch {
@@ -161,11 +169,16 @@ func (q *queue) backOff(d time.Duration, tried Target) {
 // settleLocked does the work that needs that no batch is in flight: it expires calls and renumbers
 // batches.
 func (q *queue) settleLocked(out []completion) []completion {
+	// Withdrawn records leave a gap, and a batch that may have been appended cannot be renumbered to close it.
+	if q.hasWithdrawnLocked() && slices.ContainsFunc(q.mu.batches, func(b *pendingBatch) bool { return b.unknown }) {
+		q.mu.renew = true
+	}
+
 	if q.mu.renew {
 		// Under a new identity, the partition would not recognize a batch that it has already appended.
 		for i := 0; i < len(q.mu.batches); {
 			if b := q.mu.batches[i]; b.unknown || b.abandoned != nil {
-				out = q.removeLocked(out, b, record.NoOffset, cmp.Or(b.abandoned, q.mu.last))
+				out = q.removeLocked(out, b, record.NoOffset, cmp.Or(b.abandoned, q.mu.last, errRenewed))
 			} else {
 				i++
 			}

@@ -91,8 +91,8 @@ type writers struct {
 
 	mu struct { // held to create a writer
 		sync.Mutex
-		wantOutputs func() bool
-		closed      bool
+		configure func(*producer.Producer) // may be nil
+		closed    bool
 	}
 }
 
@@ -116,8 +116,8 @@ func (l *Log) writer(p purpose) (*writer, error) {
 	if err != nil {
 		return nil, err
 	}
-	if ws.mu.wantOutputs != nil {
-		(*producer.Producer)(created).WantOutputsIf(ws.mu.wantOutputs)
+	if ws.mu.configure != nil {
+		ws.mu.configure((*producer.Producer)(created))
 	}
 
 	w := &writer{producer: created}
@@ -125,13 +125,13 @@ func (l *Log) writer(p purpose) (*writer, error) {
 	return w, nil
 }
 
-// WantOutputsIf is producer.Producer.WantOutputsIf for the receipts of Append. It must precede the first append.
-func (l *Log) WantOutputsIf(wanted func() bool) {
+// ConfigureProducers has configure called with each producer of the log, before its use. It must precede the first append.
+func (l *Log) ConfigureProducers(configure func(*producer.Producer)) {
 	ws := &l.writers
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
-	ws.mu.wantOutputs = wanted
-	(*producer.Producer)(ws.current[ordinary].Load().producer).WantOutputsIf(wanted)
+	ws.mu.configure = configure
+	configure((*producer.Producer)(ws.current[ordinary].Load().producer))
 }
 
 // Close fails the appends in progress.

@@ -19,6 +19,7 @@ import (
 
 	"github.com/stelelog/stele/internal/engine/access"
 	"github.com/stelelog/stele/internal/engine/ext"
+	"github.com/stelelog/stele/internal/engine/producer"
 	"github.com/stelelog/stele/internal/engine/store/rsm"
 	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/internal/problem"
@@ -121,7 +122,10 @@ func (s *Service) Handle(t metastore.Topic) (*Handle, error) {
 	kind, _ := s.kindOf(t.Name)
 	h := &Handle{service: s, topic: t, log: log, removes: kind.Removes}
 	h.window.free = semaphore.NewWeighted(windowBytes)
-	log.WantOutputsIf(h.wantsOutputs)
+	log.ConfigureProducers(func(p *producer.Producer) {
+		p.WantOutputsIf(h.wantsOutputs)
+		p.SeparateDenied(kind.Topics)
+	})
 	s.handles[t.Incarnation] = h
 	return h, nil
 }

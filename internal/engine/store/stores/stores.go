@@ -35,6 +35,8 @@ type Kind struct {
 	Open func(Env) (Store, error)
 	// Removes reports whether a command only removes data, so that a full disk accepts it. It may be nil.
 	Removes func(command []byte) bool
+	// Topics returns the topics that a client must be allowed to write for a command. It may be nil.
+	Topics func(command []byte) []storage.Incarnation
 }
 
 // Env holds what a Store gets from its node.
