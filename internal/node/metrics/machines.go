@@ -13,7 +13,11 @@ var Machines = Table[[]status.Machine]{
 	GaugeVec("state_lag", "Entries in the node's replica of the log that its copy has not applied.",
 		perMachine(func(m status.Machine) int64 { return m.Lag }), "topic"),
 	GaugeVec("state_items", "Keys, leases or scheduled records.", perMachine(func(m status.Machine) uint64 { return m.Items }), "topic"),
-	CounterVec("state_lost_total", "Scheduled records whose topic was deleted.",
+	GaugeVec("state_timers", "Records of a scheduler or key-value store that wait for their time.",
+		perMachine(func(m status.Machine) uint64 { return m.Timers }), "topic"),
+	GaugeVec("state_undelivered", "Records of a scheduler or key-value store that are due and not yet known to be in their topics.",
+		perMachine(func(m status.Machine) uint64 { return m.Undelivered }), "topic"),
+	CounterVec("state_lost_total", "Records of a scheduler or key-value store that were discarded because their topic was deleted.",
 		perMachine(func(m status.Machine) uint64 { return m.Lost }), "topic"),
 	CounterVec("state_snapshots_total", "Snapshots that the node has written.", perMachine(func(m status.Machine) uint64 {
 		return m.Snapshots
@@ -25,6 +29,12 @@ var Machines = Table[[]status.Machine]{
 	CounterVec("state_restores_total", "Snapshots that the node has restored.", perMachine(func(m status.Machine) uint64 {
 		return m.Restores
 	}), "topic"),
+}
+
+// StoreCommits covers a node's commits to key-value stores. Its snapshot is the number that returned early.
+var StoreCommits = Table[uint64]{
+	Counter("kv_commits_returned_early_total", "Commits to key-value stores that returned before their records were known to be in their topics.",
+		func(n uint64) uint64 { return n }),
 }
 
 func perMachine[N number](value func(status.Machine) N) func([]status.Machine, Emit) {

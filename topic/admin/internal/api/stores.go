@@ -7,6 +7,10 @@ type Store struct {
 	Kind  string `json:"kind"` // kv, lease or schedule
 	Name  string `json:"name"`
 	Topic string `json:"topic"`
+	// Timers counts the records that wait for their time, and Undelivered those that are due and not yet known to be in
+	// their topics. Both are absent for a set of leases, and if no member has reported them.
+	Timers      *uint64 `json:"timers,omitempty"`
+	Undelivered *uint64 `json:"undelivered,omitempty"`
 }
 
 // An Entry is a key with its value.

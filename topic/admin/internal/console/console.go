@@ -7,6 +7,7 @@ package console
 
 import (
 	"bytes"
+	"cmp"
 	_ "embed"
 	"fmt"
 	"html/template"
@@ -39,6 +40,7 @@ var templates = sync.OnceValues(func() (*template.Template, error) {
 	return template.New("").Funcs(template.FuncMap{
 		"style":    func() template.CSS { return template.CSS(style) },
 		"number":   webpage.Number,
+		"orZero":   func(n *uint64) uint64 { return *cmp.Or(n, new(uint64)) },
 		"text":     api.Printable,
 		"link":     link,
 		"join":     strings.Join,

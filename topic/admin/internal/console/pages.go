@@ -137,7 +137,7 @@ func (p *page) store() {
 	case "lease":
 		p.load("listLeases", append(params, p.from("prefix")...)...)
 	case "schedule":
-		p.load("listScheduled", params...)
+		p.load("listScheduled", append(params, p.from("kv")...)...)
 	default:
 		p.load("listKeys", append(params, p.from("prefix")...)...)
 	}

@@ -3,6 +3,7 @@ package server
 import (
 	"net/http"
 	"net/url"
+	"strconv"
 	"strings"
 
 	"github.com/stelelog/stele"
@@ -57,6 +58,9 @@ func (o *Op) onSubject(_ *Server, r request) []auth.Access {
 	case storeKinds[collection] != "":
 		a.Store = r.Get("store")
 		a.StoreKind = storeKinds[collection]
+		if ofKeys, _ := strconv.ParseBool(r.Get("kv")); ofKeys { // see schedulerRef; Parse has refused other texts
+			a.StoreKind = "kv"
+		}
 	case collection == "topics" && r.Get("topic") != "":
 		a = permit.Of(o.does, r.Get("topic"))
 		if a.Topic != "" {

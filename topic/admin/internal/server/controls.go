@@ -89,7 +89,7 @@ type addScheduledIn struct {
 }
 
 func (s *Server) addScheduled(ctx context.Context, in addScheduledIn) (api.Added, error) {
-	scheduler, err := openStore(ctx, s, "schedule", in.storeRef, schedule.Open)
+	scheduler, err := s.openScheduler(ctx, in.schedulerRef)
 	if err != nil {
 		return api.Added{}, err
 	}
@@ -114,7 +114,7 @@ func (s *Server) addScheduled(ctx context.Context, in addScheduledIn) (api.Added
 }
 
 func (s *Server) cancelScheduled(ctx context.Context, in idIn) (empty, error) {
-	scheduler, err := openStore(ctx, s, "schedule", in.storeRef, schedule.Open)
+	scheduler, err := s.openScheduler(ctx, in.schedulerRef)
 	if err != nil {
 		return empty{}, err
 	}

@@ -10,7 +10,6 @@ import (
 	"github.com/stelelog/stele/internal/quote"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/kv"
-	"github.com/stelelog/stele/topic/schedule"
 )
 
 // An effect holds the old keys and values only up to these limits.
@@ -93,14 +92,14 @@ func (s *Server) cancelScheduledEffect(ctx context.Context, in idIn) (api.Effect
 func (s *Server) addScheduledEffect(ctx context.Context, in addScheduledIn) (api.Effect, error) {
 	e, found, err := s.scheduledEffect(ctx, in.idIn, "replaces")
 	if !found || in.IfAbsent {
-		e = api.Effect{Summary: "replaces nothing in the scheduler " + in.Store, Harmless: true}
+		e = api.Effect{Summary: "replaces nothing in " + in.phrase(), Harmless: true}
 	}
 	return e, err
 }
 
 // scheduledEffect is the effect of an operation that does away with a scheduled record.
 func (s *Server) scheduledEffect(ctx context.Context, in idIn, verb string) (e api.Effect, found bool, _ error) {
-	scheduler, err := openStore(ctx, s, "schedule", in.storeRef, schedule.Open)
+	scheduler, err := s.openScheduler(ctx, in.schedulerRef)
 	if err != nil {
 		return e, false, err
 	}
@@ -109,7 +108,7 @@ func (s *Server) scheduledEffect(ctx context.Context, in idIn, verb string) (e a
 		return e, false, err
 	}
 
-	e.Summary = fmt.Sprintf("%s a record of the scheduler %s that is due at %s", verb, in.Store, when(it.At))
+	e.Summary = fmt.Sprintf("%s a record of %s that is due at %s", verb, in.phrase(), when(it.At))
 	e.Private = true
 	content, _ := api.ContentOf(&it.Record, maxOldBytes)
 	e.Was("topic", it.Topic)
@@ -125,6 +124,9 @@ func (s *Server) scheduledEffect(ctx context.Context, in idIn, verb string) (e a
 	}
 
 	words := []string{"schedule", "add", "-store", in.Store, "-id", in.ID, "-topic", it.Topic}
+	if in.KV {
+		words = append(words, "-kv")
+	}
 	for _, flag := range [][2]string{{"-key", key}, {"-value", value}, {"-repeat", it.Repeat}} {
 		if flag[1] != "" {
 			words = append(words, flag[:]...)

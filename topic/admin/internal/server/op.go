@@ -92,7 +92,7 @@ const (
 	groupPage    = "group?group"
 	kvPage       = "store?kind=kv&store"
 	leasePage    = "store?kind=lease&store"
-	schedulePage = "store?kind=schedule&store"
+	schedulePage = "store?kind=schedule&store&kv"
 )
 
 // Operations returns all declarations, and the dry runs of those with an effect.

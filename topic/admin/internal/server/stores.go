@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/engine/access"
 	"github.com/stelelog/stele/internal/reserved"
+	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/auth"
 	"github.com/stelelog/stele/topic/kv"
@@ -25,9 +26,13 @@ type storeRef struct {
 
 func storeOps() []declaration {
 	return []declaration{
-		unary("listStores", "GET /stores", Describe, (*Server).listStores, "list the key-value stores, lease sets and schedulers").
+		unary("listStores", "GET /stores", Describe, (*Server).listStores,
+			"list the key-value stores, lease sets and schedulers\nIt counts their timers, which wait for their time, "+
+				"and their undelivered records, which are due and wait for their topics.").
 			command("stores", func(w io.Writer, _ none, all []api.Store) {
-				table(w, "KIND NAME TOPIC", all, func(s api.Store) []any { return []any{s.Kind, s.Name, s.Topic} })
+				table(w, "KIND NAME TOPIC TIMERS UNDELIVERED", all, func(s api.Store) []any {
+					return []any{s.Kind, s.Name, s.Topic, countText(s.Timers), countText(s.Undelivered)}
+				})
 			}),
 
 		unary("listKeys", "GET /kv/{store}/entries", Read, (*Server).listKeys, "list the keys and values of a key-value store").
@@ -64,7 +69,50 @@ func storeOps() []declaration {
 
 var errNoEntry = &requestError{http.StatusNotFound, stele.OutcomeRefused, "the store has no such entry"}
 
-func (s *Server) listStores(context.Context, none) ([]api.Store, error) {
+// listStores takes its counts from the members' reports, so that it needs no quorum and waits for no store.
+func (s *Server) listStores(ctx context.Context, _ none) ([]api.Store, error) {
+	all := s.stores()
+	if len(all) == 0 {
+		return all, nil
+	}
+
+	copies := newestCopies(s.node.Internals().Survey(ctx).Members)
+	for i := range all {
+		store := &all[i]
+		m, reported := copies[store.Topic]
+
+		// Releases up to 0.13.0 report only the sum of a scheduler's counts.
+		if reported && (store.Kind == "kv" || (store.Kind == "schedule" && m.Timers+m.Undelivered == m.Items)) {
+			store.Timers = &m.Timers
+			store.Undelivered = &m.Undelivered
+		}
+	}
+	return all, nil
+}
+
+// newestCopies returns, by topic, the serving copy of each store that has applied the most.
+func newestCopies(members []status.Member) map[string]status.Machine {
+	copies := map[string]status.Machine{}
+	for i := range members {
+		for _, m := range members[i].Machines {
+			if m.Serving && m.Applied >= copies[m.Topic].Applied {
+				copies[m.Topic] = m
+			}
+		}
+	}
+	return copies
+}
+
+// countText formats a count that may be unknown.
+func countText(n *uint64) string {
+	if n == nil {
+		return "-"
+	}
+	return fmt.Sprint(*n)
+}
+
+// stores returns the stores that this node's metadata has, without counts.
+func (s *Server) stores() []api.Store {
 	all := []api.Store{}
 	for _, t := range s.node.Topics() {
 		kind, name, _ := strings.Cut(strings.TrimPrefix(t.Name, reserved.Prefix), ".")
@@ -72,7 +120,7 @@ func (s *Server) listStores(context.Context, none) ([]api.Store, error) {
 			all = append(all, api.Store{Kind: kind, Name: name, Topic: t.Name})
 		}
 	}
-	return all, nil
+	return all
 }
 
 // openStore calls open, which would create a missing store, only for one that exists.
@@ -226,13 +274,39 @@ func scheduledRow(it api.Scheduled) []any {
 	return []any{cmp.Or(it.ID, "-"), when(it.At), cmp.Or(it.Repeat, "-"), when(it.Last), it.Topic, it.KeyText(), it.ValueText()}
 }
 
-type scheduledIn struct {
+// A schedulerRef names a scheduler, or the key-value store that has one. The two may have the same name.
+type schedulerRef struct {
 	storeRef
+	KV bool `param:"kv" help:"use the timers of the key-value store with that name, instead of a scheduler"`
+}
+
+// phrase returns the words for it in an effect.
+func (in schedulerRef) phrase() string {
+	if in.KV {
+		return "the key-value store " + in.Store
+	}
+	return "the scheduler " + in.Store
+}
+
+func (s *Server) openScheduler(ctx context.Context, in schedulerRef) (*schedule.Scheduler, error) {
+	if !in.KV {
+		return openStore(ctx, s, "schedule", in.storeRef, schedule.Open)
+	}
+
+	store, err := openStore(ctx, s, "kv", in.storeRef, kv.Open)
+	if err != nil {
+		return nil, err
+	}
+	return store.Scheduler(), nil
+}
+
+type scheduledIn struct {
+	schedulerRef
 	paging
 }
 
 func (s *Server) listScheduled(ctx context.Context, in scheduledIn) (page api.Page[api.Scheduled], _ error) {
-	scheduler, err := openStore(ctx, s, "schedule", in.storeRef, schedule.Open)
+	scheduler, err := s.openScheduler(ctx, in.schedulerRef)
 	if err != nil {
 		return page, err
 	}
@@ -253,12 +327,12 @@ func (s *Server) listScheduled(ctx context.Context, in scheduledIn) (page api.Pa
 }
 
 type idIn struct {
-	storeRef
+	schedulerRef
 	ID string `param:"id,required,private" help:"<ID> of the scheduled record"`
 }
 
 func (s *Server) getScheduled(ctx context.Context, in idIn) (api.Scheduled, error) {
-	scheduler, err := openStore(ctx, s, "schedule", in.storeRef, schedule.Open)
+	scheduler, err := s.openScheduler(ctx, in.schedulerRef)
 	if err != nil {
 		return api.Scheduled{}, err
 	}
