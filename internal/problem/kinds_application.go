@@ -51,7 +51,8 @@ var (
 		After: time.Minute,
 		Title: "Node {node} cannot deliver records to topic {topic}",
 		Advice: "Fix the cause shown in the detail. The records are kept until then. " +
-			"If the topic was deleted by mistake, run `stele undelete -topic {topic}`.",
+			"Only the disk limits how many wait in a key-value store or scheduler, and `stele stores` counts them. " +
+			"If the topic was deleted by mistake, run `stele undelete -topic {topic}`, or restore it if that is too late.",
 	}
 	AttachmentLost = &Kind{
 		Code:  "attachment_lost",

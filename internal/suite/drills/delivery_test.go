@@ -10,6 +10,8 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/topic/kv"
 	"github.com/stelelog/stele/topic/schedule"
 )
 
@@ -45,7 +47,46 @@ var deliveryDrills = []drill{{
 		require.NoError(f, scheduler.Add(f.Ctx, schedule.Item{ID: "a", Topic: "t", After: time.Second}))
 		stopTopic()
 	}),
+}, {
+	code: "delivery_failing", subject: topicT, detail: `key-value store "s"`,
+	cause: undeliverable(func(f *feature.Fixture, stopTopic func()) {
+		store, err := kv.Open(f.Ctx, f.Current(), "s", kv.Config{})
+		require.NoError(f, err)
+		stopTopic()
+		f.OK(store.Commit(f.Ctx, kv.Put("k", nil), kv.Produce("t", stele.Record{})))
+	}),
+}, {
+	code: "delivery_failing", subject: topicT, detail: `key-value store "s"`,
+	cause: func(t *testing.T) (*stele.Node, func()) {
+		f := feature.Start(t, 1)
+		store := storeWithTimer(f)
+		restore := deleteTopic(f, "t")
+		return f.Current(), func() {
+			restore()
+			f.OK(store.Commit(f.Ctx, kv.Unschedule("a")))
+			f.Until("the records arrive", func() bool { return len(f.Read("t")) > 0 })
+		}
+	},
+}, {
+	code: "scheduled_discarded", subject: topicT, detail: `key-value store "s"`, lingers: 10 * time.Minute, skip: longtest.SkipSlow,
+	cause: func(t *testing.T) (*stele.Node, func()) {
+		f := feature.Start(t, 1)
+		f.Allow(2 * time.Hour)
+		store := storeWithTimer(f)
+		deleteTopic(f, "t")
+		time.Sleep(59 * time.Minute)
+		return f.Current(), func() { f.OK(store.Scheduler().Cancel(f.Ctx, "a")) }
+	},
 }}
+
+// storeWithTimer returns a store that produces to a new topic "t" every minute.
+func storeWithTimer(f *feature.Fixture) *kv.Store {
+	f.Create("t", stele.TopicConfig{})
+	store, err := kv.Open(f.Ctx, f.Current(), "s", kv.Config{})
+	require.NoError(f, err)
+	f.OK(store.Commit(f.Ctx, kv.Schedule(schedule.Item{ID: "a", Topic: "t", Repeat: "@every 1m"})))
+	return store
+}
 
 // undeliverable calls send with three nodes and a topic "t". stopTopic crashes the node that has its only replica.
 func undeliverable(send func(f *feature.Fixture, stopTopic func())) func(*testing.T) (*stele.Node, func()) {
