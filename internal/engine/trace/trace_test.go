@@ -161,6 +161,54 @@ func TestEveryWriterReachesEveryHandler(t *testing.T) {
 	}, spans.configure)
 }
 
+func TestTracesFollowTheRecordsOfAStore(t *testing.T) {
+	var spans tracer
+	feature.Run(t, 1, func(f *feature.Fixture) {
+		t, n, r := f.TB, f.Current(), stele.Record{Value: []byte("v")}
+		store, err := kv.Open(f.Ctx, n, "s", kv.Config{})
+		require.NoError(t, err)
+		queues := map[string]*stele.Queue{}
+		for _, name := range []string{"jobs", "out"} {
+			f.Create(name, stele.TopicConfig{})
+			queues[name], err = n.CreateQueue(f.Ctx, name, "q", stele.QueueConfig{})
+			require.NoError(t, err)
+		}
+
+		// An op takes the trace of its commit, so one op can serve several.
+		now, later := kv.Produce("jobs", r), kv.Schedule(schedule.Item{Topic: "jobs", After: time.Second, Record: r})
+		for name, op := range map[string]kv.Op{"produce": now, "schedule": later} {
+			f.OK(store.Commit(within(f.Ctx, "commit "+name), op))
+			f.OK(store.Transact(within(f.Ctx, "transact "+name), func(_ context.Context, tx *kv.Tx) error {
+				tx.Add(op)
+				return nil
+			}))
+		}
+
+		consumer, err := n.NewConsumer(f.Ctx, stele.ConsumerConfig{Group: "g", Topics: []string{"jobs"}})
+		require.NoError(t, err)
+		defer consumer.Close(f.Ctx)
+		defer background(f, func(ctx context.Context) error {
+			return consumer.Run(ctx, store.Consumer(func(_ context.Context, tx *kv.Tx, r stele.ConsumerRecord) error {
+				tx.Add(kv.Schedule(schedule.Item{Topic: "out", After: time.Second, Record: r.Record}))
+				return nil
+			}))
+		})()
+		defer background(f, func(ctx context.Context) error {
+			return queues["jobs"].Run(ctx, store.Worker(func(_ context.Context, tx *kv.Tx, job stele.QueueMessage) error {
+				tx.Add(kv.Produce("out", job.Record))
+				return nil
+			}))
+		})()
+		defer background(f, func(ctx context.Context) error {
+			return queues["out"].Run(ctx, func(context.Context, stele.QueueMessage) error { return nil })
+		})()
+
+		for _, root := range []string{"commit produce", "commit schedule", "transact produce", "transact schedule"} {
+			spans.await(f, root+" > process jobs q > process out q", root+" > process jobs g > process out q")
+		}
+	}, spans.configure)
+}
+
 func TestTracingNeverFailsAWrite(t *testing.T) {
 	var spans tracer
 	feature.Run(t, 1, func(f *feature.Fixture) {
