@@ -157,6 +157,8 @@ func TestADenialDoesNotRefuseACommitThatMayBeWritten(t *testing.T) {
 
 		err := w.commit(w.Ctx, "open", "second", nil)
 		require.Equal(w, stele.OutcomeUnknown, stele.OutcomeOf(err), err)
+		require.NotErrorAs(w, err, new(*stele.DeniedError))
+		require.ErrorContains(w, err, "access denied")
 		w.OK(w.store.Create(w.Ctx, "third", nil))
 		require.Equal(w, []string{"first", "second", "third"}, w.keys(""))
 		require.Equal(w, "first second", w.Text("open"))

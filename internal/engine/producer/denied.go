@@ -2,6 +2,7 @@ package producer
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 
 	"github.com/stelelog/stele/internal/backoff"
@@ -25,13 +26,21 @@ func (p *Producer) SeparateDenied(topicsOf func(command []byte) []storage.Incarn
 	p.topicsOf = topicsOf
 }
 
-// withdrawDeniedLocked ends the calls of b that err denies, and starts a retry of the others. It reports false,
-// and changes nothing, if err applies to all of b.
-func (q *queue) withdrawDeniedLocked(out []completion, b *pendingBatch, err error) ([]completion, bool) {
-	// A batch that an earlier attempt may have appended must keep its records.
+// deniedLocked handles an attempt that was denied for a topic: it ends the calls of b that write to it, and starts a
+// retry of the others. It reports false, and changes nothing, if err is an ordinary failure of all of b.
+func (q *queue) deniedLocked(out []completion, b *pendingBatch, err error) ([]completion, bool) {
 	denial, ok := errors.AsType[*auth.DeniedError](err)
-	if !ok || q.p.topicsOf == nil || denial.Access.Topic == "" || b.unknown {
+	if !ok || q.p.topicsOf == nil || denial.Access.Topic == "" {
 		return out, false
+	}
+
+	// A batch that an earlier attempt may have appended must keep its records, so it cannot be resent. Its calls
+	// get only the text of the denial, because a caller would take a DeniedError to mean that nothing was written.
+	if b.unknown {
+		q.mu.last = errSentWithDenied
+		q.mu.recovering = true
+		q.mu.renew = true
+		return q.removeLocked(out, b, record.NoOffset, fmt.Errorf("a repeat of their batch was refused: %v", err)), true
 	}
 
 	// A batch that was denied before has been sent alone, so no other can be the cause.

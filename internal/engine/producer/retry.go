@@ -24,7 +24,7 @@ var errRenewed = errors.New("topic: the producer needed a new identity before th
 
 // failedLocked handles a failed attempt: it ends the queue, drops the batch or starts a retry.
 func (q *queue) failedLocked(out []completion, b *pendingBatch, err error) []completion {
-	if out, ok := q.withdrawDeniedLocked(out, b, err); ok {
+	if out, ok := q.deniedLocked(out, b, err); ok {
 		return out
 	}
 
