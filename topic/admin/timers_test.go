@@ -82,7 +82,7 @@ func TestAStoresTimersAreNotThoseOfItsNamesake(t *testing.T) {
 
 		handle := store.Worker(func(_ context.Context, tx *kv.Tx, _ stele.QueueMessage) error { tx.Add(kv.Put("k", nil)); return nil })
 		require.NoError(h, handle(h.Ctx, stele.QueueMessage{}))
-		require.Regexp(h, `>_stele/handled/[\w/-]+</code><small>revision \d+</small><small>expires `, h.view("/console/store?kind=kv&store=s"))
+		require.Regexp(h, `>_stele/handled/[\w/-]+</code><small>revision \d+</small><small>expires `, h.view("/console/store?kind=kv&store=s&prefix=_stele/"))
 	})
 }
 
