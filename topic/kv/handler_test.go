@@ -166,3 +166,21 @@ func TestARecordOfAGroupChangesStateOnceAndLeavesNoKey(t *testing.T) {
 		s.Empty(store.all("_stele/"))
 	})
 }
+
+func TestEachLetterIsAJobOfItsOwnForAQueueOfTheSameName(t *testing.T) {
+	runService(t, 1, func(s *service) {
+		q := s.queue("billing")
+		s.Write("jobs", 0, feature.Words("a")...)
+		job := s.take(q)
+		for range 3 {
+			job = s.redrive(q, job)
+		}
+
+		letters, err := s.Current().EnsureQueue(s.Ctx, "events", "billing", stele.QueueConfig{})
+		s.NoError(err)
+		for range 3 {
+			s.NoError(s.charge()(s.Ctx, s.take(letters)))
+		}
+		s.Equal([]string{"n/a=3"}, s.store.all("n/"))
+	})
+}

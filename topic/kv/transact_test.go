@@ -51,21 +51,19 @@ func (s *service) race(callers []user, n int, slower time.Duration) []int {
 }
 
 // hog increments a key without a pause, until the result is called.
-func (s *service) hog(key string) (stop func() (calls int)) {
+func (s *service) hog(key string) (stop func()) {
 	ctx, cancel := context.WithCancel(s.Ctx)
-	calls := make(chan int)
-	go func() {
-		n := 0
-		for ; ctx.Err() == nil; n++ {
+	var running sync.WaitGroup
+	running.Go(func() {
+		for ctx.Err() == nil {
 			_, _ = s.store.Transact(ctx, func(ctx context.Context, tx *kv.Tx) error { // it fails only when it is stopped
 				add(ctx, tx, key, 1)
 				time.Sleep(5 * time.Millisecond)
 				return nil
 			})
 		}
-		calls <- n
-	}()
-	return func() int { cancel(); return <-calls }
+	})
+	return func() { cancel(); running.Wait() }
 }
 
 func TestATransactionRepeatsAfterAConflict(t *testing.T) {
@@ -161,9 +159,22 @@ func TestNoCallerStarvesOnAHotKey(t *testing.T) {
 			callers = append(callers, s.openOn(nodes[i%len(nodes)]))
 		}
 
-		stop := s.hog("hot")
+		defer s.hog("hot")()
 		s.Equal(slices.Repeat([]int{3}, len(callers)), s.race(callers, 3, time.Millisecond))
-		stop()
+	})
+}
+
+func TestASlowCallerGetsPastAQuickOne(t *testing.T) {
+	runService(t, 3, func(s *service) {
+		slow := s.openOn(s.Connect())
+		defer s.hog("hot")()
+
+		for range 10 {
+			s.OK(slow.Modify(s.Within(time.Second), "hot", func(kv.Entry) (kv.Op, error) {
+				time.Sleep(40 * time.Millisecond)
+				return kv.Delete("hot"), nil
+			}))
+		}
 	})
 }
 
@@ -227,4 +238,101 @@ func TestACallerInLineHoldsUpOthersOnlyBriefly(t *testing.T) {
 			})
 		})
 	}
+}
+
+// losing runs a transaction that reads "hot", until ctx ends. Each attempt takes 20 ms, and then calls end.
+func (s *service) losing(ctx context.Context, running *sync.WaitGroup, store user, end func(*kv.Tx)) {
+	running.Go(func() {
+		_, _ = store.Transact(ctx, func(ctx context.Context, tx *kv.Tx) error { // the callers judge it by its effects
+			number(ctx, tx, "hot")
+			time.Sleep(20 * time.Millisecond)
+			end(tx)
+			return nil
+		})
+	})
+}
+
+// timeModify returns how long a quick change of "hot" takes.
+func (s *service) timeModify() time.Duration {
+	began := time.Now()
+	s.OK(s.store.Modify(s.Ctx, "hot", func(kv.Entry) (kv.Op, error) { return kv.Put("hot", nil), nil }))
+	return time.Since(began)
+}
+
+func TestACallerThatKeepsLosingToPlainWritesGivesWay(t *testing.T) {
+	runService(t, 1, func(s *service) {
+		ctx, cancel := context.WithCancel(s.Ctx)
+		var running sync.WaitGroup
+		defer running.Wait()
+		defer cancel()
+
+		s.losing(ctx, &running, s.store, func(tx *kv.Tx) {
+			_, _ = s.store.Put(ctx, "hot", nil) // it fails only when it is stopped
+			tx.Add(kv.Delete("hot"))
+		})
+		time.Sleep(time.Second)
+		s.Less(s.timeModify(), 200*time.Millisecond)
+	})
+}
+
+func TestTransactionsThatOnlyReadASharedKeyRunTogether(t *testing.T) {
+	runService(t, 1, func(s *service) {
+		var running sync.WaitGroup
+		for i := range 50 {
+			s.losing(s.Ctx, &running, s.store, func(tx *kv.Tx) { tx.Add(kv.Put(fmt.Sprint("own/", i), nil)) })
+		}
+
+		// Each loses a few times. One at a time, they would then take over a second.
+		for range 6 {
+			time.Sleep(10 * time.Millisecond)
+			s.store.put("hot", "")
+		}
+		began := time.Now()
+		running.Wait()
+		s.Less(time.Since(began), 200*time.Millisecond)
+		s.Len(s.store.all("own/"), 50)
+	})
+}
+
+func TestTheCallersOfADeadProcessHoldUpAKeyOnlyOnce(t *testing.T) {
+	runService(t, 3, func(s *service) {
+		doomed := (s.Leader(s.store.Topic(), 0) + 1) % 3
+		s.store = s.openOn(s.Node((doomed + 1) % 3))
+		store := s.openOn(s.Node(doomed))
+
+		// A handle's first write needs the metadata, whose leader may be the doomed node.
+		s.store.put("hot", "")
+		store.put("hot", "")
+
+		var running sync.WaitGroup
+		defer running.Wait()
+		for range 40 {
+			s.losing(s.Ctx, &running, store, func(tx *kv.Tx) { tx.Add(kv.Put("hot", nil)) })
+		}
+
+		time.Sleep(200 * time.Millisecond)
+		s.Kill(doomed)
+		s.Less(s.timeModify(), 300*time.Millisecond)
+	})
+}
+
+func TestReadsBeyondOneRequestAreVerifiedToo(t *testing.T) {
+	runService(t, 1, func(s *service) {
+		keys := []string{"a", "b", "c", "d", "e"}
+		for _, key := range keys {
+			s.store.commit(kv.Put(key, make([]byte, kv.MaxValueSize)))
+		}
+
+		calls := 0
+		_, err := s.store.Transact(s.Ctx, func(ctx context.Context, tx *kv.Tx) error {
+			for _, key := range keys {
+				s.OK(tx.Get(ctx, key))
+			}
+			if calls++; calls == 1 {
+				s.store.commit(kv.Put("a", make([]byte, kv.MaxValueSize)))
+			}
+			return fmt.Errorf("call %d", calls)
+		})
+		s.EqualError(err, "call 2")
+	})
 }

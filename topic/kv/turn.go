@@ -2,7 +2,6 @@ package kv
 
 import (
 	"context"
-	"math/rand/v2"
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
@@ -19,6 +18,9 @@ const (
 	// turnWait is the wait of one request for a turn. After maxTurnWaits of them, a transaction goes on without.
 	turnWait     = time.Second
 	maxTurnWaits = 5
+	// readerConflicts is how often a transaction loses on keys that it only reads before it makes a claim. Such
+	// transactions do not conflict with each other, yet in line they would run one at a time.
+	readerConflicts = 8
 )
 
 // A turn is the part of one call of Transact in the lines of hot keys, which kvstate/turns.go describes. Its first
@@ -28,6 +30,7 @@ type turn struct {
 	claim     kvstate.Claim // of the next commit
 	inLine    bool          // the store may have the claim
 	conflicts int
+	claims    int           // conflicts that were followed by a claim
 	waited    time.Duration // for turns, during the current attempt
 }
 
@@ -54,9 +57,9 @@ func (t *turn) noteCommit(err error) {
 	}
 }
 
-// noteConflict prepares the claim of the next attempt, after one that has failed. It reports whether the
-// transaction is in line.
-func (t *turn) noteConflict(took time.Duration) bool {
+// noteConflict prepares the claim of the next attempt, after one that has failed on a key that it writes or only
+// reads. It reports whether the transaction is in line.
+func (t *turn) noteConflict(took time.Duration, writes bool) bool {
 	took -= t.waited
 	t.waited = 0
 	t.conflicts++
@@ -67,11 +70,16 @@ func (t *turn) noteConflict(took time.Duration) bool {
 		return false
 	}
 
-	// The patience grows, in case that the last was too short.
-	if t.claim.Token == 0 {
-		t.claim.Token = 1 + rand.N[uint32](kvstate.MaxToken)
+	if !writes && t.claim.Token == 0 && t.conflicts < readerConflicts {
+		return false
 	}
-	t.claim.Patience = min(max(2*took, minPatience)*time.Duration(t.conflicts), kvstate.MaxPatience)
+
+	// The patience grows, in case the last was too short.
+	t.claims++
+	if t.claim.Token == 0 {
+		t.claim.Token = t.store.owner.NewToken()
+	}
+	t.claim.Patience = min(max(2*took, minPatience)*time.Duration(t.claims), kvstate.MaxPatience)
 	return t.inLine
 }
 

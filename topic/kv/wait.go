@@ -121,9 +121,11 @@ func (s *Store) askArrival(target string, revision Revision) (through Revision, 
 // are named, it waits only for those. It is the strict form of the wait in [Store.Commit], and a client
 // needs the right to write the store.
 //
-// It does not wait for records that were discarded because their topic was deleted. Errors include
-// stele.ErrTopicNotFound, and [ErrUnknownRevision] if a forced recovery or a restore has lost the commit. If ctx
-// ends first, the outcome is Unknown: the records will still arrive.
+// Name the topics if any may be deleted. The store keeps the records of a deleted topic for an hour, in case it is
+// restored, and without names Wait returns only once those are delivered or discarded.
+//
+// Errors include stele.ErrTopicNotFound, and [ErrUnknownRevision] if a forced recovery or a restore has lost the
+// commit. If ctx ends first, the outcome is Unknown: the records will still arrive.
 func (s *Store) Wait(ctx context.Context, revision Revision, topics ...string) error {
 	if len(topics) > MaxOps {
 		return invalid.Field("the number of topics", len(topics), fmt.Sprint("at most ", MaxOps))

@@ -3,6 +3,8 @@ package kvstate
 import (
 	"cmp"
 	"context"
+	"math"
+	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -14,22 +16,33 @@ import (
 // for their turn wait for the claims before their own. The oldest claim waits for none, so there is no deadlock.
 //
 // Lines are only advice. Each replica builds them in memory from the commands that it applies, and no command's effect
-// depends on them. A claim whose turn has come lapses after its patience, so a dead caller holds up nobody for long.
+// depends on them. A claim whose turn has come lapses after its patience, and takes all claims of its owner with it.
+// So a dead process holds up the others only once. A live one's transactions join again at their next conflict.
 
 const (
 	// MaxPatience bounds Claim.Patience.
 	MaxPatience = time.Second
-	// MaxToken bounds Claim.Token.
-	MaxToken = 1<<30 - 1
 	// maxPlaces bounds the places in all lines of a store. Further commits simply compete.
 	maxPlaces = 4096
 
+	// A token is an owner followed by a number. With the patience, it fills the 40 bits that a command has for them.
+	ownerBits    = 14
+	numberBits   = 16
 	patienceBits = 10
 )
 
+// An Owner stands for the transactions of one handle on a store. It is not 0.
+type Owner uint32
+
+// NewOwner returns a random Owner.
+func NewOwner() Owner { return 1 + rand.N[Owner](1<<ownerBits-1) }
+
+// NewToken returns a random Claim.Token. Two transactions that get the same one merely share a place.
+func (o Owner) NewToken() uint32 { return uint32(o)<<numberBits | rand.N[uint32](1<<numberBits) }
+
 // A Claim asks for a place in line if a commit fails. The zero value asks for none.
 type Claim struct {
-	Token    uint32        // the same for all attempts of a transaction; from 1 to MaxToken
+	Token    uint32        // the same for all attempts of a transaction; see Owner.NewToken
 	Patience time.Duration // in whole ms; how long the next attempt may take
 }
 
@@ -50,10 +63,11 @@ type attempt struct {
 // A claimant is a transaction that is in line.
 type claimant struct {
 	Claim
-	order uint64
-	keys  []string
-	lapse *time.Timer   // nil until it is first in all its lines
-	left  chan struct{} // closed when it leaves them
+	order  uint64
+	keys   []string
+	beaten bool          // it has lost once in its own turn
+	lapse  *time.Timer   // nil until it is first in all its lines
+	left   chan struct{} // closed when it leaves them
 }
 
 // turns holds the lines of a store. It is safe for concurrent use.
@@ -92,7 +106,17 @@ func (t *turns) join(a attempt) {
 		t.lines = map[string][]*claimant{}
 	}
 
+	// A transaction that began before the line can beat a claimant in its own turn, but only once. One that loses
+	// again is up against plain writes, and may go on losing. It must not keep the others waiting.
 	c := t.byToken[a.Token]
+	if c != nil && c.lapse != nil && slices.Contains(c.keys, a.conflict) {
+		if c.beaten {
+			t.leave(c)
+			return
+		}
+		c.beaten = true
+	}
+
 	if c == nil {
 		t.issued++
 		c = &claimant{order: t.issued, left: make(chan struct{})}
@@ -132,8 +156,14 @@ func (t *turns) beginTurn(c *claimant) {
 	c.lapse = time.AfterFunc(c.Patience, func() {
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		if t.byToken[c.Token] == c {
-			t.leave(c)
+		if t.byToken[c.Token] != c {
+			return
+		}
+
+		for token, other := range t.byToken {
+			if token>>numberBits == c.Token>>numberBits {
+				t.leave(other)
+			}
 		}
 	})
 }
@@ -170,10 +200,10 @@ func (t *turns) claimed(keys ...string) bool {
 }
 
 // await reports whether the claims on a key that are before that of a token end within wait. A caller without
-// a claim waits for those that exist now.
+// a claim waits for an empty line, or it could beat one whose turn has come.
 func (t *turns) await(ctx context.Context, key string, token uint32, wait time.Duration) bool {
 	t.mu.Lock()
-	order := t.issued + 1
+	order := uint64(math.MaxUint64)
 	if c := t.byToken[token]; c != nil {
 		order = c.order
 	}
