@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/stelelog/stele/internal/engine/admit"
+	"github.com/stelelog/stele/internal/engine/lineage"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 )
@@ -14,15 +15,32 @@ import (
 // A redrive gives a job a new offset. A handler that changes state exactly once must still recognize it, so the job
 // keeps its first offset in a header, through all further letters and redrives:
 //
-//	stele-first-offset: queue/offset, in decimal
+//	stele-first-offset: topic/queue/offset
 //
-// It names the queue, because another queue may take the letters as its own jobs.
+// The topic is its lineage.Origin in hexadecimal, and the offset is decimal. The header names its queue, because
+// another queue may take the letters as its own jobs.
+
+// A jobSource is a queue of a topic.
+type jobSource struct {
+	incarnation  storage.Incarnation
+	topic, queue string
+}
+
+// prefix begins the header's value for a job of s.
+func (s jobSource) prefix() string {
+	return fmt.Sprintf("%x/%s/", lineage.Origin(s.incarnation, s.topic), s.queue)
+}
 
 func isFirstOffset(h topic.Header) bool { return h.Key == admit.HeaderFirstOffset }
 
-// firstOffset returns the offset that a job of a queue had before its first redrive, or false if it has had none.
-func firstOffset(r *topic.Record, queue string) (storage.Offset, bool) {
-	number, ours := strings.CutPrefix(lastHeader(r, admit.HeaderFirstOffset), queue+"/")
+// firstOffset returns the offset that a job of s had before its first redrive, or false if it has had none.
+func (s jobSource) firstOffset(r *topic.Record) (storage.Offset, bool) {
+	value := lastHeader(r, admit.HeaderFirstOffset)
+	if value == "" {
+		return 0, false // most jobs need no prefix, which takes two hashes
+	}
+
+	number, ours := strings.CutPrefix(value, s.prefix())
 	if !ours {
 		return 0, false
 	}
@@ -32,13 +50,13 @@ func firstOffset(r *topic.Record, queue string) (storage.Offset, bool) {
 }
 
 // withFirstOffset returns a job that has failed at an offset, as it is redriven. It does not change r's headers.
-func withFirstOffset(r topic.Record, queue string, failedAt storage.Offset) topic.Record {
-	if _, has := firstOffset(&r, queue); has {
+func (s jobSource) withFirstOffset(r topic.Record, failedAt storage.Offset) topic.Record {
+	if _, has := s.firstOffset(&r); has {
 		return r
 	}
 
 	r.Headers = slices.DeleteFunc(slices.Clone(r.Headers), isFirstOffset)
-	r.Headers = append(r.Headers, topic.Header{Key: admit.HeaderFirstOffset, Value: fmt.Appendf(nil, "%s/%d", queue, int64(failedAt))})
+	r.Headers = append(r.Headers, topic.Header{Key: admit.HeaderFirstOffset, Value: fmt.Appendf(nil, "%s%d", s.prefix(), int64(failedAt))})
 	return r
 }
 
@@ -48,8 +66,12 @@ func (q *Queue) identify(m *Message) {
 	terms.Topic = q.topic
 	terms.Queue = q.settings.Name
 
-	terms.FirstOffset, terms.Redriven = firstOffset(&m.Record, terms.Queue)
-	if terms.Redriven {
-		m.Headers = slices.DeleteFunc(m.Headers, isFirstOffset)
+	terms.FirstOffset, terms.Redriven = jobSource{q.home.Incarnation, terms.Topic, terms.Queue}.firstOffset(&m.Record)
+	if !terms.Redriven {
+		return
+	}
+
+	if m.Headers = slices.DeleteFunc(m.Headers, isFirstOffset); len(m.Headers) == 0 {
+		m.Headers = nil
 	}
 }

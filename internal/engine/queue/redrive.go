@@ -124,7 +124,7 @@ func (m *mailbox) find(ctx context.Context, offset storage.Offset) (letter DeadL
 
 // addressed returns a letter as it is appended to the queue's topic.
 func (m *mailbox) addressed(l DeadLetter) topic.Record {
-	l.Record = withFirstOffset(l.Record, m.queue, l.Origin.Offset)
+	l.Record = jobSource{m.home.Incarnation, m.of, m.queue}.withFirstOffset(l.Record, l.Origin.Offset)
 	l.Headers = append(slices.Clip(l.Headers), topic.Header{Key: deadletter.Redrive, Value: []byte(m.of + "/" + m.queue)})
 	return l.Record
 }
