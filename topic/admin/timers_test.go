@@ -147,6 +147,27 @@ func TestUndeliveredRecordsAreCounted(t *testing.T) {
 	})
 }
 
+func TestADeletionDoesNotWaitForAStoreThatIsDown(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		h := newHost(t, 3, func(cfg *stele.Config) { cfg.NoRebalance = true })
+		h.Create("t", stele.TopicConfig{})
+
+		// The first node serves the API, so the store must be on another.
+		holder := 0
+		for i := 0; holder == 0; i++ {
+			store, err := kv.Open(h.Ctx, h.Node(0), fmt.Sprint("s", i), kv.Config{Replicas: 1})
+			require.NoError(h, err)
+			holder = h.Leader(store.Topic(), 0)
+		}
+		h.Kill(holder)
+		time.Sleep(15 * time.Second)
+
+		began := time.Now()
+		h.dryRun("DELETE /topics/t", "(no replica has reported)")
+		require.Less(h, time.Since(began), time.Second)
+	})
+}
+
 func TestStoresAreShownAtClusterVersion11(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		h := newHost(t, 1, func(cfg *stele.Config) { cfg.MaxVersion = 11 })

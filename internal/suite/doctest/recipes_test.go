@@ -60,6 +60,9 @@ func subscribe(ctx context.Context, store *kv.Store, user string) (kv.Revision, 
 // endTrial is the function of a Store.Worker, for a queue on the topic "trials".
 func endTrial(ctx context.Context, tx *kv.Tx, job stele.QueueMessage) error {
 	plan, err := tx.Get(ctx, "plan/"+string(job.Key))
+	if errors.Is(err, kv.ErrNotFound) {
+		return nil // the user was deleted meanwhile
+	}
 	if err == nil && string(plan.Value) == "trial" {
 		tx.Add(kv.Put(plan.Key, []byte("expired")))
 	}
