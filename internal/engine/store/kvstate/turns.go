@@ -16,8 +16,8 @@ import (
 // for their turn wait for the claims before their own. The oldest claim waits for none, so there is no deadlock.
 //
 // Lines are only advice. Each replica builds them in memory from the commands that it applies, and no command's effect
-// depends on them. A claim whose turn has come lapses after its patience, and takes all claims of its owner with it.
-// So a dead process holds up the others only once. A live one's transactions join again at their next conflict.
+// depends on them. A claim whose turn has come lapses after its patience, and so do its owner's other claims on its keys.
+// A dead process thus holds up a key only once. A live one's transactions join again at their next conflict.
 
 const (
 	// MaxPatience bounds Claim.Patience.
@@ -161,7 +161,8 @@ func (t *turns) beginTurn(c *claimant) {
 		}
 
 		for token, other := range t.byToken {
-			if token>>numberBits == c.Token>>numberBits {
+			sharesKey := slices.ContainsFunc(other.keys, func(key string) bool { return slices.Contains(c.keys, key) })
+			if sharesKey && token>>numberBits == c.Token>>numberBits {
 				t.leave(other)
 			}
 		}
