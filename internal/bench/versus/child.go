@@ -151,7 +151,7 @@ func runChild(o options) error {
 		results = append(results, r.Result)
 	}
 
-	if s, ok := r.subject.(*natsSubject); ok {
+	if s, ok := r.subject.(interface{ killProcesses() }); ok {
 		s.killProcesses() // they would keep writing to the directory
 	}
 

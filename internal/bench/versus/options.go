@@ -81,7 +81,7 @@ func (o *options) flags() *flag.FlagSet {
 		"in "+strings.Join(arrivalModes, ", ")+" modes, make this many independent `calls` per second instead of keeping -inflight")
 	f.IntVar(&c.Keys, "keys", c.Keys, "in put, cas, get and rebuild modes, first fill the store with this `number` of keys, and use random ones")
 	f.IntVar(&c.Writes, "writes", c.Writes, "in get mode with -keys, the `percent` of the calls that are puts")
-	f.IntVar(&c.Prefetch, "prefetch", c.Prefetch, "in queue and transact-work modes, the `jobs` that each of Stele's nodes may lease ahead")
+	f.IntVar(&c.Prefetch, "prefetch", c.Prefetch, "in queue, transact-work, commit and backlog modes, the `jobs` that each of Stele's nodes may lease ahead")
 	f.DurationVar(&c.Delay, "delay", c.Delay, "one-way delay between nodes")
 	f.BoolVar(&c.Client, "client", c.Client,
 		"in "+strings.Join(clientModes, ", ")+" modes, make the calls from a client, whose links also have -delay")
@@ -183,7 +183,7 @@ func validate(c result.Cell) error {
 
 	var forMode error
 	switch c.Mode {
-	case "latency", "coldread", "watch", "tail":
+	case "latency", "coldread", "watch", "tail", "commit":
 		forMode = atLeast("value-size", c.ValueSize, 8) // holds a timestamp or a number
 	case "resize":
 		if c.Nodes != 1 || c.Partitions != 1 || c.Delay != 0 {

@@ -21,6 +21,8 @@ var modes = map[string]func(*run, context.Context) error{
 	"grow":          (*run).grow,
 	"transact":      (*run).transact,
 	"transact-work": (*run).transactAndWork,
+	"commit":        (*run).commitJobs,
+	"backlog":       (*run).workBacklog,
 	"keys":          (*run).keys,
 	"rebuild":       (*run).rebuild,
 	"snapshot":      (*run).snapshot,
@@ -156,6 +158,10 @@ func (r *run) setUsage(u usage, records int64) {
 	if u.seconds == 0 {
 		return
 	}
+	if _, ok := r.subject.(*riverSubject); ok {
+		u.cpu = u.busy // most of its work is done by PostgreSQL's many processes
+	}
+
 	r.CPUPct = u.cpu / u.seconds * 100
 	other := u.busy - u.cpu
 	if r.DiskLimit > 0 {

@@ -131,6 +131,7 @@ var subjects = map[string]func() Subject{
 	"hraft-mem":          func() Subject { return &hraftSubject{inMemory: true} },
 	"etcd-grpc":          func() Subject { return &etcdSubject{} },
 	"etcd-inproc":        func() Subject { return &etcdSubject{inProcess: true} },
+	"river":              func() Subject { return &riverSubject{} },
 }
 
 // as returns s as the optional interface T.

@@ -3,6 +3,8 @@ package main
 import (
 	"fmt"
 	"os"
+	"path/filepath"
+	"syscall"
 
 	"golang.org/x/sys/unix"
 )
@@ -60,3 +62,19 @@ func preallocate(f *os.File, size int64) error { return unix.Fallocate(int(f.Fd(
 
 // lockFile waits for an exclusive lock, which lasts until f is closed.
 func lockFile(f *os.File) error { return unix.Flock(int(f.Fd()), unix.LOCK_EX) }
+
+// unprivilegedDir creates a directory for child processes that refuse to run as root, and returns their attributes.
+// They are told to quit if this process dies.
+func unprivilegedDir(dir string) (*syscall.SysProcAttr, error) {
+	attr := &syscall.SysProcAttr{Pdeathsig: syscall.SIGQUIT}
+	if err := os.Mkdir(dir, 0o700); err != nil || os.Geteuid() != 0 {
+		return attr, err
+	}
+
+	const nobody = 65534
+	attr.Credential = &syscall.Credential{Uid: nobody, Gid: nobody}
+	if err := os.Chmod(filepath.Dir(dir), 0o711); err != nil {
+		return nil, err
+	}
+	return attr, os.Chown(dir, nobody, nobody)
+}

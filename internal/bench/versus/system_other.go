@@ -5,6 +5,7 @@ package main
 import (
 	"errors"
 	"os"
+	"syscall"
 )
 
 const openDirect = 0
@@ -17,6 +18,8 @@ func syncData(f *os.File) error         { return f.Sync() }
 func syncFileSystem(*os.File) error     { return errors.ErrUnsupported }
 func preallocate(*os.File, int64) error { return errors.ErrUnsupported }
 func lockFile(*os.File) error           { return errors.ErrUnsupported }
+
+func unprivilegedDir(string) (*syscall.SysProcAttr, error) { return nil, errors.ErrUnsupported }
 
 func allocatedBytes(path string) (int64, error) {
 	info, err := os.Stat(path)

@@ -91,7 +91,7 @@ func TestModesThatChangeTheCluster(t *testing.T) {
 func TestSubjects(t *testing.T) {
 	t.Parallel()
 	for subject, sequence := range map[string]string{
-		"stele":          "group queue consume coldread tail seek produce keyed flood dedup propose put cas get watch grow transact-work keys snapshot live idle failover",
+		"stele":          "group queue consume coldread tail seek produce keyed flood dedup propose put cas get watch grow transact-work commit backlog keys snapshot live idle failover",
 		"nats-tcp":       "group queue consume tail seek produce live put cas transact transact-work",
 		"dragonboat-tcp": "produce",
 		"hraft-tcp":      "consume produce propose",
@@ -129,6 +129,30 @@ func TestSubjects(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+func TestRiver(t *testing.T) {
+	longtest.Skip(t)
+
+	// PostgreSQL's user must be able to reach the directory, which it could not below t.TempDir.
+	dir, err := os.MkdirTemp("", "river-")
+	require.NoError(t, err)
+	defer os.RemoveAll(dir)
+
+	r := newRun(result.Cell{
+		Subject: "river", Nodes: 3, ValueSize: 64, Inflight: 4, Batch: 1, Durable: true, LoadBytes: 64 * 20, Duration: 20 * time.Millisecond,
+	}, dir)
+	defer func() { require.NoError(t, r.stop()) }()
+
+	for _, r.Mode = range []string{"commit", "backlog"} {
+		r.Ops = 0
+		err := r.measure(t.Context())
+		if errors.Is(err, errors.ErrUnsupported) {
+			t.Skip(err)
+		}
+		require.NoError(t, err)
+		require.Positive(t, r.Ops)
 	}
 }
 

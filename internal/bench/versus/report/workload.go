@@ -140,8 +140,10 @@ func (w *workload) modeTerms() []string {
 		}
 	case "propose", "put", "cas", "grow":
 		terms = []string{w.Mode, size, count(w.Inflight, "writer")}
-	case "transact", "transact-work":
+	case "transact", "transact-work", "commit":
 		terms = []string{size, partitions, count(w.Inflight, "caller")}
+	case "backlog":
+		terms = []string{count(int(w.LoadBytes)/w.ValueSize, "job"), partitions}
 	case "rebuild":
 		terms = []string{size, count(w.Inflight, "writer")}
 	case "get", "watch", "tail":
@@ -188,6 +190,7 @@ func (w *workload) modeTerms() []string {
 func displayName(subject string) string {
 	return cmp.Or(map[string]string{
 		stele:                "Stele",
+		"river":              "River",
 		"nats-tcp":           "NATS",
 		"nats-procs":         "NATS (processes)",
 		"hraft-tcp":          "hashicorp/raft",

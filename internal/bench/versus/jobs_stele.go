@@ -1,0 +1,82 @@
+package main
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/bench/versus/result"
+	"github.com/stelelog/stele/topic/kv"
+	"github.com/stelelog/stele/topic/queue"
+	"github.com/stelelog/stele/topic/service"
+)
+
+// steleJobs keeps the rows in a key-value store, and the jobs in a topic of their own.
+type steleJobs struct {
+	*steleSubject
+	topic   string
+	stores  []*kv.Store // by node
+	queue   *stele.Queue
+	workers queue.WorkConfig // of each node
+}
+
+func (s *steleSubject) OpenJobs(ctx context.Context, cell result.Cell, _ int) (jobQueue, error) {
+	j := &steleJobs{
+		steleSubject: s,
+		topic:        fmt.Sprint("jobs-", len(s.services)),
+		workers:      queue.WorkConfig{Workers: workersFor(cell) / len(s.nodes), Prefetch: s.prefetch},
+	}
+
+	_, err := s.nodes[0].CreateTopic(ctx, j.topic, stele.TopicConfig{Partitions: uint32(cell.Partitions), Replicas: uint32(len(s.nodes))})
+	if err != nil {
+		return nil, err
+	}
+	for _, node := range s.nodes {
+		store, err := kv.Open(ctx, node, "rows", kv.Config{})
+		if err != nil {
+			return nil, err
+		}
+		j.stores = append(j.stores, store)
+	}
+
+	j.queue, err = s.nodes[0].CreateQueue(ctx, j.topic, "versus", stele.QueueConfig{})
+	return j, err
+}
+
+func (j *steleJobs) describe() (api, note string) {
+	return "Commit", fmt.Sprintf("one Commit of a Put and a Produce, which waits for the job's arrival, with callers on all nodes; "+
+		"each node has %d queue workers and a Prefetch of %d", j.workers.Workers, j.workers.Prefetch)
+}
+
+func (j *steleJobs) commit(ctx context.Context, caller, row int, value []byte) error {
+	store := j.stores[caller%len(j.stores)]
+	_, err := store.Commit(ctx, kv.Put(fmt.Sprint("row/", row), value), kv.Produce(j.topic, stele.Record{Value: value}))
+	return err
+}
+
+func (j *steleJobs) fill(ctx context.Context, n int) error {
+	_, err := j.producers[0].Produce(ctx, j.topic, make([]stele.Record, n)...)
+	return err
+}
+
+func (j *steleJobs) work(ctx context.Context, handle func([]byte)) error {
+	for _, node := range j.nodes {
+		started, err := service.Start(ctx, node, service.Config{}, func(_ context.Context, s *service.Service) error {
+			s.WorkWith(j.topic, "versus", j.workers, func(_ context.Context, m stele.QueueMessage) error {
+				handle(m.Value)
+				return nil
+			})
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+		j.services = append(j.services, started)
+	}
+	return nil
+}
+
+func (j *steleJobs) pending(ctx context.Context) (int64, error) {
+	status, err := j.queue.Status(ctx)
+	return status.Depth, err
+}
