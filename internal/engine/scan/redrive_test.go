@@ -78,6 +78,10 @@ func TestAReaderOfOnePartitionReturnsEveryOffset(t *testing.T) {
 		v, err := r.Fetch(f.Ctx, 1)
 		require.NoError(t, err)
 		require.True(t, v.Next())
-		require.Equal(t, []stele.Header{{Key: "stele-redrive", Value: []byte("orders/q")}}, v.Record().Headers)
+
+		headers := v.Record().Headers
+		require.Len(t, headers, 2)
+		require.Equal(t, "stele-first-offset", headers[0].Key)
+		require.Equal(t, stele.Header{Key: "stele-redrive", Value: []byte("orders/q")}, headers[1])
 	})
 }

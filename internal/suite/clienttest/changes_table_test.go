@@ -23,8 +23,9 @@ var notCrossed = map[string]string{
 		Node.FlushIngress Node.Problems Node.Quarantine Node.ReadQuarantined Node.OpenQueue Node.ListQueues Node.WaitReady
 		Node.ReadinessChanges Decommission.Wait Producer.Flush Consumer.Poll Tx.Wait Queue.Status Queue.Jobs Queue.DeadLetters
 		Queue.WaitingLetters Queue.CountLetters Store.Get Store.GetMany Store.Revision Store.List Store.All Store.Watch
-		Store.WatchKey Store.Follow Set.All Set.Holder Set.Watch Scheduler.All Scheduler.Get Scheduler.Status Replica.Read
-		Replica.ReadLocal Leader.Read typed.Store.Get typed.Store.All archive.Describe archive.WaitFirstPoint mirror.Sources`,
+		Store.WatchKey Store.Follow Store.Wait Set.All Set.Holder Set.Watch Scheduler.All Scheduler.Get Scheduler.Status Replica.Read
+		Replica.ReadLocal Leader.Read typed.Store.Get typed.Store.GetIn typed.Store.List typed.Store.All
+		archive.Describe archive.WaitFirstPoint mirror.Sources`,
 	"they end or change something of their own node": `Node.Close Node.Shutdown Node.WaitToStop Node.ReclaimQuarantined
 		Producer.Close Transactor.Close Tx.Produce Tx.ProduceTo typed.Topic.Add Service.Stop Service.UntilStop Replica.Close kafka.Serve`,
 	"they are part of another row": `Node.NewConsumer Consumer.Close Replica.Lead state.Open service.Start archive.Start`,
@@ -664,6 +665,29 @@ func storeChanges() []change {
 			name: "Store.Commit",
 			do: func(w *trial, ctx context.Context, n *stele.Node) error {
 				return errOf(w.keys(n).Commit(ctx, kv.Put(w.key, []byte("x"))))
+			},
+			done: func(w *trial) bool { return w.value() == "x" },
+			undo: (*trial).putOld,
+		},
+		{
+			name: "Store.Commit with a record",
+			do: func(w *trial, ctx context.Context, n *stele.Node) error {
+				it := w.item(0)
+				return errOf(w.keys(n).Commit(ctx, kv.Produce(it.Topic, it.Record)))
+			},
+			done: func(w *trial) bool {
+				time.Sleep(time.Second)
+				return w.written()
+			},
+		},
+		{
+			name: "Store.Transact",
+			do: func(w *trial, ctx context.Context, n *stele.Node) error {
+				return errOf(w.keys(n).Transact(ctx, func(ctx context.Context, tx *kv.Tx) error {
+					e, _ := tx.Get(ctx, w.key) // Transact returns any error but ErrNotFound
+					tx.Add(kv.Put(w.key, append(e.Value, 'x')))
+					return nil
+				}))
 			},
 			done: func(w *trial) bool { return w.value() == "x" },
 			undo: (*trial).putOld,
