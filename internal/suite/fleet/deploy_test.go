@@ -338,7 +338,8 @@ func (f *fleet) leave(m *machine, bytes int64) {
 	m.disk.SetSize(1 << 30)
 	usage, err := m.disk.GetDiskUsage("")
 	require.NoError(f, err)
-	m.disk.SetSize(int64(usage.UsedBytes) - m.node().Status().Disk.Ballast + reserve + bytes)
+	disk := m.node().Status().Disk
+	m.disk.SetSize(int64(usage.UsedBytes) - disk.Ballast + disk.Reserve + bytes)
 }
 
 // addAdvisedSpace enlarges the disks as the problem says.

@@ -74,7 +74,7 @@ func TestFullNodesAreReplacedWhileWritersKeepTrying(t *testing.T) {
 		{"the newest first, with stops that overlap", 4, []string{"c", "b", "a"}, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			run(t, options{size: 3, zones: threeZones, disposable: true, configure: smallReserve}, func(f *fleet) {
+			run(t, options{size: 3, zones: threeZones, disposable: true, configure: catchUpReserve}, func(f *fleet) {
 				stopWriters := f.fillWithWriters(c.partitions)
 				defer stopWriters()
 
@@ -95,6 +95,13 @@ func TestFullNodesAreReplacedWhileWritersKeepTrying(t *testing.T) {
 			})
 		})
 	}
+}
+
+// catchUpReserve is for a node that becomes full again and again while writers go on. With the smallest
+// reserve, it can run out of space altogether, and then halts the rollout.
+func catchUpReserve(cfg *stele.Config) {
+	slowTicks(cfg)
+	cfg.DiskReserve = 8 << 20
 }
 
 // fillWithWriters fills all disks with the topic "bulk". Its writers keep trying until stop, which returns the number
