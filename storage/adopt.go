@@ -218,11 +218,11 @@ func (a *adoption) run() error {
 	s := newLogSet(a.FS, a.Dir, 0, 0)
 	a.done.Dir = a.rel
 	if a.misnamed {
-		number, err := s.nextNumber(a.FS.PathJoin(a.Dir, quarantineDir), a.stem)
-		if err != nil && !isMissing(err) {
+		number, err := s.nextNumber(a.stem)
+		if err != nil {
 			return err
 		}
-		a.done.Dir = quarantineDir + "/" + a.stem + "~" + strconv.FormatUint(max(number, 1), 10)
+		a.done.Dir = quarantineDir + "/" + numbered(a.stem, number)
 	}
 
 	if a.DryRun || a.marked {

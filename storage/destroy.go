@@ -62,7 +62,7 @@ func (s *Store) DestroyTopic(p proof.Proof) (Destroyed, error) {
 	if err != nil {
 		return Destroyed{}, fmt.Errorf("storage: destroy a topic: %w", err)
 	}
-	return s.logs.destroy(true, func(_ string, q quarantinedName) bool { return q.incarnation == inc })
+	return s.logs.destroy(inc, true, func(string, quarantinedName) bool { return true })
 }
 
 // DestroyReplica deletes the files of a detached replica (ReplicaSetAside), including those in
@@ -107,7 +107,8 @@ func (s *Store) DestroyQuarantined(p proof.Proof, dir string, group GroupID) (De
 		return Destroyed{}, fmt.Errorf("storage: destroy %s/%s: %w", quarantineDir, base, err)
 	}
 
-	return s.logs.destroy(false, func(b string, _ quarantinedName) bool { return b == base })
+	s.logs.quarantined.note(base) // an operator may have just copied it in
+	return s.logs.destroy(q.incarnation, false, func(b string, _ quarantinedName) bool { return b == base })
 }
 
 // Incarnation returns the incarnation ID of the replica's topic. It reports false if the log is
@@ -232,7 +233,7 @@ func (s *logSet) destroyReplica(st ReplicaState, at time.Time) (Destroyed, error
 		return kept, err
 	}
 
-	return s.destroy(true, func(_ string, q quarantinedName) bool { return q.incarnation == inc && q.replica == replica })
+	return s.destroy(inc, true, func(_ string, q quarantinedName) bool { return q.replica == replica })
 }
 
 // destroyMetadata deletes what QuarantineMetadata has moved. It never uses the replica's Dir, which
@@ -377,6 +378,10 @@ func (s *logSet) syncFile(path string) error {
 func (s *logSet) isOpenIn(rel string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if s.hasNoLogsLocked(rel) {
+		return false
+	}
+
 	for _, logs := range [...]map[ReplicaID]*Log{s.mu.open, s.mu.staged} {
 		for _, l := range logs {
 			if l.rel == rel {
@@ -387,21 +392,21 @@ func (s *logSet) isOpenIn(rel string) bool {
 	return false
 }
 
-// destroy deletes the selected quarantined directories whose INCARNATION files match their
-// names. If skipHeld is true, it skips those held for an operator.
-func (s *logSet) destroy(skipHeld bool, selected func(base string, q quarantinedName) bool) (all Destroyed, err error) {
+// destroy deletes the selected quarantined directories of an incarnation whose INCARNATION files
+// match their names. If skipHeld is true, it skips those held for an operator.
+func (s *logSet) destroy(inc Incarnation, skipHeld bool, selected func(base string, q quarantinedName) bool) (all Destroyed, err error) {
 	s.destroying.Lock()
 	defer s.destroying.Unlock()
 
 	root := s.fs.PathJoin(s.root, quarantineDir)
-	bases, err := subdirs(s.fs, root)
+	bases, empty, err := s.quarantinedOf(inc)
 	if err != nil {
 		return all, err
 	}
 
 	for _, base := range bases {
 		q, ok := parseQuarantinedName(base)
-		if !ok || !selected(base, q) {
+		if !ok || q.incarnation != inc || !selected(base, q) {
 			continue
 		}
 		path := s.fs.PathJoin(root, base)
@@ -432,7 +437,7 @@ func (s *logSet) destroy(skipHeld bool, selected func(base string, q quarantined
 	}
 
 	// This also covers deletions that an interrupted call did not sync.
-	if len(bases) > 0 {
+	if !empty {
 		err = fsync.Dir(s.fs, root)
 	}
 	return all, err

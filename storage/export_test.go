@@ -68,7 +68,12 @@ func TrimCount(sizes []int64, whole int, limit, keep int64) int {
 func (s *Store) DurableNames() int {
 	s.logs.mu.Lock()
 	defer s.logs.mu.Unlock()
-	return len(s.logs.mu.durable)
+
+	n := 0
+	for _, names := range s.logs.mu.durable {
+		n += len(names)
+	}
+	return n
 }
 
 // RecodeSyncedEnd parses a SYNCED record with the key of EncodeTable and encodes

@@ -79,7 +79,7 @@ func (s *logSet) moveToQuarantine(from, base string, reason Reason) error {
 	}
 
 	stem := base[:min(len(base), maxQuarantined)]
-	number, err := s.nextNumber(to, stem)
+	number, err := s.nextNumber(stem)
 	if err != nil {
 		return err
 	}
@@ -89,7 +89,7 @@ func (s *logSet) moveToQuarantine(from, base string, reason Reason) error {
 	if err := fsync.ReplaceFile(s.fs, s.fs.PathJoin(from, reasonFile), text); err != nil {
 		return err
 	}
-	if err := s.fs.Rename(from, s.fs.PathJoin(to, stem+"~"+strconv.FormatUint(number, 10))); err != nil {
+	if err := s.quarantined.moveIn(from, numbered(stem, number)); err != nil {
 		return err
 	}
 	s.forgetNames(from)
@@ -127,9 +127,9 @@ func (s *logSet) replaceReason(stem string, reason Reason) error {
 	return err
 }
 
-// nextNumber returns a number higher than any in use for stem.
-func (s *logSet) nextNumber(dir, stem string) (uint64, error) {
-	names, err := s.fs.List(dir)
+// nextNumber returns an unused number that is higher than any known for stem.
+func (s *logSet) nextNumber(stem string) (uint64, error) {
+	names, _, err := s.quarantined.lookUp(incarnationIn(numbered(stem, 1)))
 	if err != nil {
 		return 0, err
 	}
@@ -140,8 +140,18 @@ func (s *logSet) nextNumber(dir, stem string) (uint64, error) {
 			last = max(last, n)
 		}
 	}
-	return last + 1, nil
+
+	// The index may lack a directory that an operator has just copied in, which a rename must not replace.
+	for number := last + 1; ; number++ {
+		taken, err := exists(s.fs, s.fs.PathJoin(s.quarantined.dir, numbered(stem, number)))
+		if err != nil || !taken {
+			return number, err
+		}
+	}
 }
+
+// numbered is the inverse of parseQuarantined.
+func numbered(stem string, number uint64) string { return stem + "~" + strconv.FormatUint(number, 10) }
 
 func parseQuarantined(name string) (stem string, number uint64, ok bool) {
 	i := strings.LastIndexByte(name, '~')
@@ -155,7 +165,35 @@ func parseQuarantined(name string) (stem string, number uint64, ok bool) {
 // Quarantined lists the directories in quarantine, sorted by name. It is safe for concurrent
 // use.
 func (s *Store) Quarantined() ([]QuarantinedDir, error) {
+	defer s.logs.quarantined.expire() // so that a deletion finds whatever the caller has seen
 	return listQuarantined(s.logs.fs, s.logs.root)
+}
+
+// QuarantinedOf is Quarantined for the directories of one topic incarnation. Its cost does not depend
+// on the others. In a large quarantine, it may omit a directory that was copied in by hand after
+// the last call of Quarantined.
+func (s *Store) QuarantinedOf(inc Incarnation) ([]QuarantinedDir, error) {
+	bases, _, err := s.logs.quarantinedOf(inc)
+	var dirs []QuarantinedDir
+	for _, base := range bases {
+		dirs = append(dirs, readQuarantined(s.logs.fs, s.logs.root, base))
+	}
+	return dirs, err
+}
+
+// quarantinedOf returns the sorted names of an incarnation's directories, and whether the quarantine is empty.
+func (s *logSet) quarantinedOf(inc Incarnation) (bases []string, empty bool, err error) {
+	names, empty, err := s.quarantined.lookUp(inc)
+	if err != nil {
+		return nil, false, fmt.Errorf("storage: list %s: %w", s.quarantined.dir, err)
+	}
+
+	names = slices.DeleteFunc(names, func(name string) bool {
+		_, ok := parseQuarantinedName(name)
+		return !ok
+	})
+	bases, err = dirsAmong(s.fs, s.quarantined.dir, names)
+	return bases, empty, err
 }
 
 func listQuarantined(fsys FS, root string) ([]QuarantinedDir, error) {

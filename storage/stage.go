@@ -128,6 +128,7 @@ func (s *logSet) registerStaged(l *Log) error {
 		return errors.New("the log is already installed")
 	}
 	s.mu.staged[l.replica] = l
+	s.countLocked(l, 1)
 	return nil
 }
 
@@ -137,6 +138,7 @@ func (s *logSet) unstage(r ReplicaID, dir string) {
 	defer s.mu.Unlock()
 	if l := s.mu.staged[r]; l != nil && l.dir == dir {
 		delete(s.mu.staged, r)
+		s.countLocked(l, -1)
 	}
 }
 
