@@ -22,61 +22,102 @@ const (
 	peekEvery = 4
 )
 
-// watch lists the declared settings that are not in force, until the target is deleted or lifetime ends. left names
-// those that could not be applied. It changes nothing, for two builds would take turns for as long as both run.
-func (t *target[C]) watch(lifetime context.Context, meta *metastore.Store, list *problem.List, left []string) {
-	unapplied := list.Track(problem.SettingsUnapplied)
-	defer unapplied.End()
-	replaced := list.Track(problem.DeclarationReplaced)
-	defer replaced.End()
+// A watcher lists the declared settings of a target that are not in force. It changes nothing, for two builds
+// would take turns for as long as both run. Its methods are called one at a time.
+type watcher[C any] struct {
+	*target[C]
+	meta      *metastore.Store
+	unapplied *problem.Tracker
+	replaced  *problem.Tracker
 
-	read := t.read
-	if t.peek != nil {
-		read = t.peek
+	left    []string // the settings that could not be applied
+	differs bool     // the last comparison found a difference
+	rounds  int
+}
+
+// watch checks the target now and every recheckInterval, until it is deleted or lifetime ends. It then calls done.
+// left names the settings that could not be applied.
+func (t *target[C]) watch(lifetime context.Context, d *Declarer, left []string, done func()) {
+	host := d.Topics.Internals()
+	env := host.Env()
+	w := &watcher[C]{
+		target:    t,
+		meta:      env.Meta,
+		unapplied: env.Problems.Track(problem.SettingsUnapplied),
+		replaced:  env.Problems.Track(problem.DeclarationReplaced),
+		left:      left,
+		differs:   len(left) > 0,
+	}
+	end := func() {
+		w.endProblems()
+		done()
 	}
 
-	differs := len(left) > 0
-	rounds := 0
-	for pause := time.Duration(0); clock.Sleep(lifetime, pause, nil) == nil; pause = recheckInterval {
-		switch found, err := meta.TopicByIncarnation(t.incarnation); {
-		case errors.Is(err, metastore.ErrTopicNotFound), err == nil && found.State == metastore.TopicDeleted:
-			return
-		case err == nil && found.State != metastore.TopicActive: // it may yet be undeleted
-			unapplied.End()
-			replaced.End()
-			continue
-		}
-
-		// The record shows other declarations at no cost. It does not show a deletion, and a client has none.
-		rounds++
-		setting, err := t.record(meta)
-		unchanged := t.peek != nil && !differs && setting == t.recorded
-		if err != nil || (unchanged && rounds%peekEvery != 0) {
-			continue
-		}
-
-		ctx, cancel := clock.CancelAfter(lifetime, attemptTime)
-		current, err := read(ctx)
-		cancel()
-		if errors.Is(err, metastore.ErrTopicNotFound) || errors.Is(err, topic.ErrTopicDeleted) { // the next round sees whether that is for good
-			continue
-		}
-		if err != nil && raftlog.OutcomeOf(err) == raftlog.OutcomeRefused {
+	var round func()
+	round = func() {
+		if lifetime.Err() != nil || !w.check(lifetime) {
+			end()
 			return
 		}
-		if err != nil {
-			continue
-		}
 
-		pending := t.compare(t.fields, current, setting).pending
-		differs = len(pending) > 0
-		t.recorded = setting
-
-		left = slices.DeleteFunc(left, func(name string) bool { return !slices.Contains(pending, name) })
-		others := slices.DeleteFunc(pending, func(name string) bool { return slices.Contains(left, name) })
-		t.report(unapplied, current, left)
-		t.report(replaced, current, others)
+		// No goroutine waits for the next round, because its stack would double the memory of a topic.
+		pause, cancel := context.WithTimeout(lifetime, recheckInterval)
+		context.AfterFunc(pause, func() {
+			cancel()
+			if !host.Go(round) {
+				end()
+			}
+		})
 	}
+	round()
+}
+
+func (w *watcher[C]) endProblems() {
+	w.unapplied.End()
+	w.replaced.End()
+}
+
+// check compares the settings with their declaration once, and reports whether to do so again.
+func (w *watcher[C]) check(ctx context.Context) (again bool) {
+	switch found, err := w.meta.TopicByIncarnation(w.incarnation); {
+	case errors.Is(err, metastore.ErrTopicNotFound), err == nil && found.State == metastore.TopicDeleted:
+		return false
+	case err == nil && found.State != metastore.TopicActive: // it may yet be undeleted
+		w.endProblems()
+		return true
+	}
+
+	// The record shows other declarations at no cost. It does not show a deletion, and a client has none.
+	w.rounds++
+	setting, err := w.record(w.meta)
+	unchanged := w.peek != nil && !w.differs && setting == w.recorded
+	if err != nil || (unchanged && w.rounds%peekEvery != 0) {
+		return true
+	}
+
+	read := w.read
+	if w.peek != nil {
+		read = w.peek
+	}
+	ctx, cancel := clock.CancelAfter(ctx, attemptTime)
+	current, err := read(ctx)
+	cancel()
+	if errors.Is(err, metastore.ErrTopicNotFound) || errors.Is(err, topic.ErrTopicDeleted) {
+		return true // the next round sees whether that is for good
+	}
+	if err != nil {
+		return raftlog.OutcomeOf(err) != raftlog.OutcomeRefused
+	}
+
+	pending := w.compare(w.fields, current, setting).pending
+	w.differs = len(pending) > 0
+	w.recorded = setting
+
+	w.left = slices.DeleteFunc(w.left, func(name string) bool { return !slices.Contains(pending, name) })
+	others := slices.DeleteFunc(pending, func(name string) bool { return slices.Contains(w.left, name) })
+	w.report(w.unapplied, current, w.left)
+	w.report(w.replaced, current, others)
+	return true
 }
 
 // report lists the named fields as a problem, or ends it if there are none.
