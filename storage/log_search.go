@@ -51,40 +51,86 @@ func (q search) guess() Offset {
 	return q.start
 }
 
-// probe narrows the search from the last sparse index entry before its middle.
+// probe narrows the search by one frame at a sparse index entry inside its range. Without such an entry,
+// it walks to the result.
 func (q *search) probe() error {
 	v, err := q.log.view()
-	middle := q.middle()
-	if err != nil || middle < v.start.offset || middle >= v.pos.NextOffset {
+	if err != nil || q.start < v.start.offset || q.end > v.pos.NextOffset {
 		return err
 	}
 
-	after := func(p waypoint) bool { return p.offset > middle }
+	// The entries are not evenly spaced, so the lower half may have none although the upper half does.
 	r := readOp{view: v, log: q.log}
-	hd, size, err := r.pin(r.segmentBefore(after))
+	if split, err := q.splitAt(&r, q.middle()); split || err != nil {
+		return err
+	}
+	if split, err := q.splitAt(&r, q.end-1); split || err != nil {
+		return err
+	}
+	return q.walkRange(&r)
+}
+
+// splitAt narrows the search by the frame at the last sparse index entry up to an offset. It reports
+// false if that entry is not inside the range.
+func (q *search) splitAt(r *readOp, upTo Offset) (split bool, _ error) {
+	hd, from, size, err := q.openAt(r, upTo)
+	if err != nil {
+		return false, err
+	}
+	defer hd.close()
+	if from.offset <= q.start {
+		return false, nil
+	}
+
+	_, err = hd.seg.walk(&hd, from, size, func(f *FrameView) bool {
+		q.narrowUnverified(f)
+		return f.Count == 0
+	})
+	return true, err
+}
+
+// walkRange narrows the search by each frame up to its result. One pass is cheaper than a walk for each halving.
+func (q *search) walkRange(r *readOp) error {
+	hd, from, size, err := q.openAt(r, q.start)
 	if err != nil {
 		return err
 	}
 	defer hd.close()
-	hd.peek = q.head
 
-	// An entry inside the range splits it, so one frame is enough. Otherwise, one pass to the next entry
-	// is cheaper than a walk for each halving.
-	from := hd.seg.lookup(after, size)
-	until := q.end
-	if from.offset > q.start {
-		until = from.offset + 1
-	} else if _, next, ok := hd.seg.pointBefore(after); ok {
-		until = next.offset
+	before := from // the last frame with records that precedes the result
+	last, err := hd.seg.walk(&hd, from, size, func(f *FrameView) bool {
+		q.narrowUnverified(f)
+		if f.Count > 0 && f.NextOffset() <= q.start {
+			before = hd.visiting
+		}
+		return f.NextOffset() < q.end
+	})
+	if err != nil {
+		return err
 	}
 
-	_, err = hd.seg.walk(&hd, from, size, func(f *FrameView) bool {
-		if f.Count > 0 && f.NextOffset() > q.start && len(f.Payload) >= q.head {
-			q.narrow(f)
-		}
-		return f.NextOffset() < min(q.end, until)
-	})
-	return err
+	// Otherwise confirm, and then the caller's first read, would each repeat the walk.
+	hd.seg.noteWalk(before)
+	hd.seg.noteWalk(last)
+	return nil
+}
+
+// openAt returns a reader, to be closed, with the last sparse index entry up to an offset and the end of its segment.
+func (q *search) openAt(r *readOp, upTo Offset) (hd segmentReader, from waypoint, size int64, err error) {
+	after := func(p waypoint) bool { return p.offset > upTo }
+	if hd, size, err = r.pin(r.segmentBefore(after)); err != nil {
+		return hd, from, 0, err
+	}
+
+	hd.peek = q.head
+	return hd, hd.seg.lookup(after, size), size, nil
+}
+
+// narrowUnverified is narrow for any frame of a walk.
+func (q *search) narrowUnverified(f *FrameView) {
+	if f.Count > 0 && f.NextOffset() > q.start && len(f.Payload) >= q.head {
+		q.narrow(f)
+	}
 }
 
 // confirm is a binary search of verified frames that begins on both sides of guess. It ends after those

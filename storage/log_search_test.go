@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/testkit/simfs"
@@ -129,6 +130,43 @@ func TestSearchReadsOnlyTwoFramesInFull(t *testing.T) {
 			require.Equal(t, l.bases[i], got)
 			require.LessOrEqual(t, l.read.Load(), c.most, "frame %d of %d", i, c.frames)
 		}
+	}
+}
+
+// A search and the read that follows cost about as much as a read by offset, and the two frames that are verified.
+func TestASearchWalksNoMoreThanAReadByOffset(t *testing.T) {
+	const seeks = 40
+	for _, size := range []int{200, 5000, 128 << 10} {
+		l := newKeyedLog(t, 1<<20)
+		for i := range (8 << 20) / size {
+			l.add(10, size)
+			if i%3 == 0 {
+				l.add(0, keySize)
+			}
+		}
+
+		bytesPerSeek := func(find func(storage.Offset) storage.Offset) int64 {
+			l.reopen()
+			l.read.Store(0)
+			for i := range seeks {
+				want := l.bases[(i*17%seeks)*len(l.bases)/seeks]
+				read, err := l.ReadAt(find(want), 1, nil)
+				require.NoError(t, err)
+				require.Equal(t, want, read.Frames[0].BaseOffset)
+			}
+			return l.read.Load() / seeks
+		}
+
+		byOffset := bytesPerSeek(func(at storage.Offset) storage.Offset { return at })
+		byKey := bytesPerSeek(func(key storage.Offset) storage.Offset {
+			at, err := l.search(0, l.NextOffset(), key)
+			require.NoError(t, err)
+			return at
+		})
+
+		t.Logf("TOOK frames of %d bytes: %d bytes by offset, %d by key", size, byOffset, byKey)
+		verified := 2 * int64(max(size+frameHeaderSize, 4<<10))
+		assert.Less(t, byKey, byOffset*5/4+verified, "frames of %d bytes", size)
 	}
 }
 

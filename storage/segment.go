@@ -157,7 +157,7 @@ func (s *segment) readAt(f io.ReaderAt, b []byte, pos int64) error {
 	}
 }
 
-// walkChunk is how much a walk reads at a time. It begins with minRead, because many walks are short.
+// walkChunk is the most that a walk reads at a time. It begins with less, because many walks are short.
 const walkChunk = 32 << 10
 
 // walk visits the frame headers from p to end until visit returns false, and returns the
@@ -170,10 +170,14 @@ func (s *segment) walk(r *segmentReader, p waypoint, end int64, visit func(*Fram
 	last := p.pos
 	var frame FrameView // escapes to visit, so all headers share one
 	readSize := int64(minRead)
+	if r.peek > 0 {
+		readSize = int64(frameHeader + r.peek) // most walks of a search end at their first frame
+	}
+
 	for p.pos < end {
 		if int64(len(b)) < min(int64(frameHeader+r.peek), end-p.pos) {
 			b = (*chunk)[:min(readSize, end-p.pos)]
-			readSize = walkChunk
+			readSize = min(8*readSize, walkChunk)
 			if err := r.readAt(b, p.pos); err != nil {
 				return p, err
 			}
@@ -198,6 +202,7 @@ func (s *segment) walk(r *segmentReader, p waypoint, end int64, visit func(*Fram
 
 		inChunk := min(len(b), frameHeader+size)
 		frame.Payload = b[frameHeader:inChunk]
+		r.visiting = p
 		if !visit(&frame) {
 			return p, nil
 		}
@@ -385,6 +390,8 @@ type segmentReader struct {
 	peek     int   // bytes of each payload that a walk must read
 	byIndex  bool  // the read is for raft or a state machine, not a consumer
 	uncached bool  // read written bytes from the file even if they are in memory
+
+	visiting waypoint // of the frame that a walk visits
 }
 
 func (r *segmentReader) openFile() (err error) {
