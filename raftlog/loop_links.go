@@ -81,7 +81,7 @@ func (l *loop) checkLinks() {
 	for _, k := range ks.all {
 		if events := k.expire(l.ticks, cfg.ElectionTicks); events != 0 {
 			l.ping(k)
-			l.linkChanged(k, events)
+			l.linkChanged(k, events, false)
 		}
 		ks.anyBusy = ks.anyBusy || (k.up() && k.busy)
 		ks.anyLow = ks.anyLow || k.limited()
@@ -251,6 +251,7 @@ func (l *loop) receivePing(from NodeID, p ping) {
 	k := l.link(from)
 	remote := k.remote
 	timeout := k.timeout
+	process := k.process
 	events, records := k.receive(p, l.ticks)
 	l.links.anyLow = l.links.anyLow || k.limited()
 
@@ -261,7 +262,8 @@ func (l *loop) receivePing(from NodeID, p ping) {
 		l.ping(k)
 	}
 	if events != 0 {
-		l.linkChanged(k, events)
+		restarted := k.process != process
+		l.linkChanged(k, events, restarted)
 	}
 
 	for _, r := range records {

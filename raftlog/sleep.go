@@ -225,13 +225,15 @@ func (n *sleepPeriod) age(s *Status, now int) {
 const reviewsPerTick = 256
 
 // linkChanged schedules the re-evaluation of each group that a lost or restored connection
-// affects.
-func (l *loop) linkChanged(k *link, events linkEvents) {
+// affects. restarted is set if the node runs another process than before.
+func (l *loop) linkChanged(k *link, events linkEvents, restarted bool) {
 	for _, g := range l.groups {
 		n := g.loop.sleep.period
 		depends := n != nil && slices.ContainsFunc(n.partners, func(p partner) bool { return p.link == k })
 		switch {
-		case g.id == MetadataGroup:
+		case g.id == MetadataGroup && !restarted:
+			// It never sleeps, so its own timer notices silence. But it would ignore the pre-votes that
+			// follow a restart of its leader, until that timer ends.
 		case events&linkLost != 0:
 			l.nodeLost(g, k.node)
 		case depends && g.loop.sleep.lostTerm == 0:

@@ -198,26 +198,49 @@ func TestALeaderThatRestartsDelaysNoFailover(t *testing.T) {
 }
 
 func TestThePeersLearnOfARestartBeforeTheNodeLeadsAgain(t *testing.T) {
+	for _, g := range []raftlog.GroupID{raftlog.MetadataGroup, 2} {
+		bubble(t, func(t *testing.T) {
+			c := newCluster(t, 1, 3, 2)
+			c.config = func(cfg *raftlog.Config) { cfg.Sleep = func() bool { return true } }
+			defer c.stopAll()
+			for _, n := range c.nodes {
+				c.startSeeking(n)
+			}
+			virtual.Sleep(3*election + tick/5)
+
+			restarted := c.nodes[1]
+			c.stop(restarted)
+			c.startSeeking(restarted)
+			virtual.Sleep(fewRoundTrips)
+			require.NoError(t, c.nodes[0].group(g).TransferLeadership(t.Context(), replicaOf(g, restarted.id)))
+
+			virtual.Sleep(fewRoundTrips)
+			for range election / time.Millisecond {
+				c.requireFollow(g, restarted)
+				virtual.Sleep(time.Millisecond)
+			}
+		})
+	}
+}
+
+func TestEveryGroupForgetsALeaderThatHasRestarted(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		const g = 2
 		c := newCluster(t, 1, 3, 2)
 		c.config = func(cfg *raftlog.Config) { cfg.Sleep = func() bool { return true } }
 		defer c.stopAll()
 		for _, n := range c.nodes {
 			c.startSeeking(n)
 		}
-		virtual.Sleep(3*election + tick/5)
+		virtual.Sleep(3 * election)
 
-		restarted := c.nodes[1]
-		c.stop(restarted)
-		c.startSeeking(restarted)
-		virtual.Sleep(fewRoundTrips)
-		require.NoError(t, c.nodes[0].group(g).TransferLeadership(t.Context(), replicaOf(g, restarted.id)))
+		c.stop(c.nodes[0])
+		c.startSeeking(c.nodes[0])
 
-		virtual.Sleep(fewRoundTrips)
-		for range election / time.Millisecond {
-			c.requireFollow(g, restarted)
-			virtual.Sleep(time.Millisecond)
+		// A pre-vote that overtakes the first ping is ignored, and the followers then elect after a heartbeat interval.
+		virtual.Sleep(3*tick + fewRoundTrips)
+		for _, g := range c.groups {
+			leads := func(n *node) bool { return n.group(g).Status().Role == raftlog.RoleLeaderActive }
+			require.True(t, slices.ContainsFunc(c.nodes, leads), "%v", g)
 		}
 	})
 }
