@@ -35,10 +35,17 @@ func (g *Group) CampaignFirst() {
 // that has failed, so that another one leads.
 //
 // If the group has a leader, that contacts the replica at once and stays leader. Otherwise the previous
-// leader seeks election as soon as a majority is open, unless its host has Config.CrashLoop. A new group
-// needs [Group.CampaignFirst] too. SeekLeader does not block, and is safe for concurrent use.
+// leader seeks election as soon as a majority is open, unless its host has Config.CrashLoop. A replica first
+// replays its committed entries. A new group needs [Group.CampaignFirst] too. SeekLeader does not block, and
+// is safe for concurrent use.
 func (g *Group) SeekLeader() {
 	g.whileOpen(func(l *loop) {
+		// The entries may change the voters, and raft drops a campaign while such a change is unapplied.
+		if g.loop.core.replaying() {
+			g.loop.seeksAfterReplay = true
+			return
+		}
+
 		if g.loop.core.soleVoter() { // its election needs no message, and no other replica can lead
 			g.loop.core.campaignIn(g.loop.core.hard.Term)
 			l.touch(g)
@@ -51,6 +58,17 @@ func (g *Group) SeekLeader() {
 		}
 		l.runSeekers()
 	})
+}
+
+// replaying reports whether the replica has yet to apply committed entries that it had when it opened.
+func (c *Core) replaying() bool { return c.applied < min(c.hard.Commit, c.replayEnd) }
+
+// resumeSeeking is called after g has applied entries. It repeats a call of SeekLeader that waited for them.
+func (g *Group) resumeSeeking() {
+	if g.loop.seeksAfterReplay && !g.loop.core.replaying() {
+		g.loop.seeksAfterReplay = false
+		g.SeekLeader()
+	}
 }
 
 // whileOpen makes the loop call f with the core's state up to date, unless g is closed by then.
