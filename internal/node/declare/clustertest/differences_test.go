@@ -3,7 +3,8 @@
 package clustertest
 
 import (
-	"runtime/pprof"
+	"runtime"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -134,12 +135,37 @@ func TestAClientNoticesAReplacedQueueSetting(t *testing.T) {
 	})
 }
 
+// comparisonAllocations counts the objects that comparisons have allocated, as far as the memory profile has them.
+func comparisonAllocations() (total int64) {
+	runtime.GC() // publishes the profile
+	n, _ := runtime.MemProfile(nil, true)
+	records := make([]runtime.MemProfileRecord, n+1000)
+	n, _ = runtime.MemProfile(records, true)
+
+	inComparison := func(pc uintptr) bool {
+		frame, _ := runtime.CallersFrames([]uintptr{pc}).Next()
+		return strings.HasSuffix(frame.File, "declare/unapplied.go")
+	}
+	for _, r := range records[:n] {
+		if slices.ContainsFunc(r.Stack(), inComparison) {
+			total += r.AllocObjects
+		}
+	}
+	return total
+}
+
 func TestTheComparisonEndsWithItsQueue(t *testing.T) {
 	feature.Run(t, 1, func(f *feature.Fixture) {
+		// No goroutine waits between two rounds, but each round allocates the timer of the next.
 		comparing := func() bool {
-			var stacks strings.Builder
-			require.NoError(f, pprof.Lookup("goroutine").WriteTo(&stacks, 1))
-			return strings.Contains(stacks.String(), "declare/unapplied.go")
+			before := comparisonAllocations()
+			rate := runtime.MemProfileRate
+			runtime.MemProfileRate = 1
+			time.Sleep(35 * time.Second)
+			runtime.MemProfileRate = rate
+
+			f.Allow(time.Minute)
+			return comparisonAllocations() > before
 		}
 
 		f.Create("t", stele.TopicConfig{})
