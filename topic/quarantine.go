@@ -380,12 +380,12 @@ func (m *Manager) QuarantineTotals() map[storage.ReasonKind]QuarantineTotal {
 	return maps.Clone(m.quarantined.totals)
 }
 
-// Scan updates the totals and reports new directories. The next scan retries
-// unreadable ones.
-func (q *quarantine) Scan() {
+// Scan updates the totals, reports new directories, and returns the number of all. The next scan
+// retries unreadable ones.
+func (q *quarantine) Scan() int {
 	dirs, err := q.cfg.Store.Quarantined()
 	if err != nil {
-		return // the following pass reports the error
+		return 0 // the following pass reports the error
 	}
 
 	seen := map[string]int64{}
@@ -418,6 +418,7 @@ func (q *quarantine) Scan() {
 	defer q.mu.Unlock()
 	q.bytes = seen
 	q.totals = totals
+	return len(dirs)
 }
 
 func (q *quarantine) notify(dir Quarantined) {

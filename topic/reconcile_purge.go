@@ -39,7 +39,7 @@ func (rc *reconciler) purge(ctx context.Context, s *scope) error {
 	}
 
 	if purged {
-		rc.m.keep(rc.m.alive) // entries may have been cached during this pass
+		rc.m.deleted.Broadcast() // entries may have been cached during this pass
 	}
 	return errors.Join(errs...)
 }
@@ -139,6 +139,11 @@ func (rc *reconciler) holdJournaled(assignedDirs map[string]storage.Incarnation)
 		return raftlog.Retry(raftlog.ErrClosed)
 	}
 
+	known := make(map[string]*topicDir, len(rc.dirs))
+	for _, d := range rc.dirs {
+		known[d.Dir] = d
+	}
+
 	for _, st := range states {
 		if st.Status != storage.ReplicaLive {
 			continue
@@ -146,19 +151,14 @@ func (rc *reconciler) holdJournaled(assignedDirs map[string]storage.Incarnation)
 		if inc, ok := assignedDirs[path.Dir(st.Dir)]; ok {
 			rc.hold(st.Replica, inc, st.Group)
 		}
-		for _, d := range rc.dirs {
-			if below(st.Dir, d.Dir) {
+		for dir := path.Dir(st.Dir); dir != "." && dir != "/"; dir = path.Dir(dir) {
+			if d := known[dir]; d != nil {
 				d.replicas[st.Replica] = true
 				rc.hold(st.Replica, d.Incarnation, st.Group) // it may have moved away since
 			}
 		}
 	}
 	return nil
-}
-
-// below reports whether a replica's directory is in a topic's.
-func below(replica, topic string) bool {
-	return len(replica) > len(topic) && replica[:len(topic)] == topic && replica[len(topic)] == '/'
 }
 
 // purgeTopic quarantines the directory of a deleted or unknown topic. It returns false if the

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"path"
+	"slices"
 	"time"
 
 	"go.uber.org/zap"
@@ -38,16 +39,22 @@ import (
 // committed entries that its group lacks indicates data loss, and is held in quarantine for an
 // operator (storage.QuarantinedDir.Held).
 //
-// The collector is level-triggered. A pass tries up to claimsAtOnce claims in sequence: new
-// ones first, then the least recently tried. A claim that fails for its own reasons has its own
-// backoff, so it does not starve others. A pass runs when the reconciler detaches something,
-// when a backoff ends, when the metadata changes while a claim waits, and every
-// Config.SweepInterval.
+// The collector is level-triggered. A pass lists all local data, and tries the claims in sequence
+// until maxRefusals have failed: new ones first, then the least recently tried. A claim that fails
+// for its own reasons has its own backoff, so it does not starve others. A pass runs when the
+// reconciler detaches something, when a backoff ends, when the metadata changes while a claim
+// waits, and every Config.SweepInterval.
+//
+// A pass that leaves much in quarantine delays the next one. Otherwise each deletion of a topic
+// would cost a listing of all that were deleted before it.
 const (
-	claimsAtOnce   = 64
-	sweepPause     = time.Second // after a pass that tried the maximum number of removals
+	maxRefusals    = 64
+	sweepPause     = time.Second // after a pass that ended at maxRefusals
 	firstSweepWait = time.Second
 	lastSweepWait  = time.Minute
+
+	fewDirs    = 64               // so many directories in quarantine delay no pass
+	restPerDir = time.Millisecond // for each further one; many times what it takes to list
 )
 
 // Garbage is local data that the collector may reclaim.
@@ -138,14 +145,42 @@ func graceEnds(dirs []storage.QuarantinedDir, grace time.Duration) map[storage.I
 	return ends
 }
 
+// topicData is what a pass has listed of one topic.
+type topicData struct {
+	quarantined []storage.QuarantinedDir
+	detached    []storage.ReplicaID
+}
+
+// byTopic groups the quarantined directories and the detached replicas by their topics.
+func byTopic(f sweepFacts) map[storage.Incarnation]topicData {
+	topics := map[storage.Incarnation]topicData{}
+	for _, d := range f.quarantined {
+		if inc, ok := d.Incarnation(); ok {
+			t := topics[inc]
+			t.quarantined = append(t.quarantined, d)
+			topics[inc] = t
+		}
+	}
+
+	for i := range f.replicas {
+		st := &f.replicas[i]
+		if inc, ok := st.Incarnation(); ok && st.Status == storage.ReplicaSetAside {
+			t := topics[inc]
+			t.detached = append(t.detached, st.Replica)
+			topics[inc] = t
+		}
+	}
+	return topics
+}
+
 // Owner is the manager that a Collector works for.
 type Owner interface {
 	// HasLeft returns a nil error if a replica's group no longer needs it. With an
 	// error, longer reports that the local copy has entries which the group lacks.
 	HasLeft(context.Context, Garbage) (longer bool, err error)
-	// Scan reports what is in quarantine. It is called before a pass removes anything,
-	// and after it.
-	Scan()
+	// Scan reports what is in quarantine, and returns the number of directories. It is called
+	// before a pass removes anything, and after it.
+	Scan() int
 	// Kept records why data was not removed. A nil error clears the reason.
 	Kept(Garbage, error)
 	// Refused is called once for each distinct reason to keep data.
@@ -178,9 +213,14 @@ func (c *Collector) Run() {
 		put := c.Detached.Wait()
 		_, changed = c.Env.Meta.Watch()
 		again, waiting := c.pass(c.Env.Life, news)
-		c.Owner.Scan()
+		dirs := c.Owner.Scan()
 		if !waiting {
 			changed = nil
+		}
+
+		if rest := min(time.Duration(dirs-fewDirs)*restPerDir, c.Interval); rest > 0 {
+			_ = clock.Sleep(c.Env.Life, rest, nil) // Loop sees the end of Life
+			again = max(again-rest, time.Nanosecond)
 		}
 		return clock.Wake{After: again, On: put, Or: changed}
 	})
@@ -189,7 +229,7 @@ func (c *Collector) Run() {
 // pass tries the removals that are due. news means that the metadata has changed. It returns the
 // time until the next pass, and whether a metadata change could unblock a removal.
 func (c *Collector) pass(ctx context.Context, news bool) (again time.Duration, waiting bool) {
-	all, ends, err := c.candidates()
+	facts, err := c.list()
 	if err != nil {
 		if c.Env.Life.Err() == nil && !errors.Is(err, raftlog.ErrClosed) { // a stop closes the raft groups first
 			c.Env.Logger.Warn("failed to list data for garbage collection", zap.Error(err))
@@ -197,19 +237,22 @@ func (c *Collector) pass(ctx context.Context, news bool) (again time.Duration, w
 		return c.later(), false
 	}
 
+	all := chooseGarbage(facts)
 	c.quarantineFormer(all)
-	c.Owner.Scan() // after candidates, so that nothing is removed unreported
+	c.Owner.Scan() // after the listing, so that nothing is removed unreported
 	for _, gone := range c.retries.keep(all) {
 		c.Owner.Kept(gone, nil)
 	}
 
-	all, limit := c.withoutGraced(all, ends)
-	for n, what := range c.retries.due(all, time.Now(), news) {
-		if n == claimsAtOnce {
+	all, limit := c.withoutGraced(all, graceEnds(facts.quarantined, c.Grace))
+	topics := byTopic(facts)
+	refusals := 0
+	for _, what := range c.retries.due(all, time.Now(), news) {
+		if refusals == maxRefusals {
 			return sweepPause, false
 		}
 
-		err := c.reclaim(ctx, what)
+		err := c.reclaim(ctx, what, topics[what.Incarnation])
 		if c.Env.Life.Err() != nil {
 			return lastSweepWait, false
 		}
@@ -219,6 +262,7 @@ func (c *Collector) pass(ctx context.Context, news bool) (again time.Duration, w
 			continue
 		}
 
+		refusals++
 		c.note(what, err)
 		own := isClaimError(err)
 		c.retries.refused(what, time.Now(), own)
@@ -291,11 +335,11 @@ func isClaimError(err error) bool {
 	return !errors.As(err, &version) && !errors.Is(err, metastore.ErrUnavailable) && !errors.Is(err, storage.ErrClosed)
 }
 
-// candidates lists what may be reclaimed, and the ends of the grace periods.
-func (c *Collector) candidates() ([]Garbage, map[storage.Incarnation]time.Time, error) {
+// list returns the local data that may be garbage.
+func (c *Collector) list() (sweepFacts, error) {
 	states := c.Env.Host.ClosedReplicas() // an open replica is never garbage
 	if states == nil {
-		return nil, nil, raftlog.Retry(raftlog.ErrClosed)
+		return sweepFacts{}, raftlog.Retry(raftlog.ErrClosed)
 	}
 
 	state := func(i storage.Incarnation) metastore.TopicState {
@@ -319,10 +363,10 @@ func (c *Collector) candidates() ([]Garbage, map[storage.Incarnation]time.Time, 
 	}
 	dirs, err := c.Env.Store.Quarantined()
 	if err != nil {
-		return nil, nil, err
+		return sweepFacts{}, err
 	}
 
-	return chooseGarbage(sweepFacts{
+	return sweepFacts{
 		quarantined: dirs,
 		replicas:    states,
 		unmoved:     unmoved,
@@ -333,11 +377,11 @@ func (c *Collector) candidates() ([]Garbage, map[storage.Incarnation]time.Time, 
 			s := state(i)
 			return s.Kept() || s == metastore.TopicDeleting
 		},
-	}), graceEnds(dirs, c.Grace), nil
+	}, nil
 }
 
 // reclaim has a majority of the metadata voters confirm that data is garbage, and then destroys it.
-func (c *Collector) reclaim(ctx context.Context, what Garbage) error {
+func (c *Collector) reclaim(ctx context.Context, what Garbage, listed topicData) error {
 	// The metadata cannot show whether this copy has committed entries that its group has lost.
 	if what.Replica != 0 && what.Group != storage.MetadataGroup {
 		longer, err := c.Owner.HasLeft(ctx, what)
@@ -354,6 +398,18 @@ func (c *Collector) reclaim(ctx context.Context, what Garbage) error {
 		return err
 	}
 
+	// A pass can be long. A directory that has arrived since its listing has had neither its report nor its grace period.
+	if what.Replica == 0 {
+		arrived, err := c.hasArrived(what.Incarnation, listed)
+		if err != nil {
+			return raftlog.Retry(err)
+		}
+		if arrived {
+			c.Detached.Broadcast() // the next pass lists it
+			return nil
+		}
+	}
+
 	var got storage.Destroyed
 	add := func(d storage.Destroyed) {
 		got.Dirs = append(got.Dirs, d.Dirs...)
@@ -368,7 +424,7 @@ func (c *Collector) reclaim(ctx context.Context, what Garbage) error {
 		d, e := c.Env.Store.DestroyTopic(p)
 		add(d)
 		err = errors.Join(err, e)
-		ids = c.detachedOf(what.Incarnation)
+		ids = listed.detached
 	}
 	for _, id := range ids {
 		d, e := c.Env.Host.Destroy(ctx, id, p)
@@ -387,14 +443,12 @@ func (c *Collector) reclaim(ctx context.Context, what Garbage) error {
 	return nil
 }
 
-// detachedOf returns the detached local replicas of an incarnation.
-func (c *Collector) detachedOf(i storage.Incarnation) (ids []storage.ReplicaID) {
-	for _, st := range c.Env.Host.ClosedReplicas() {
-		if inc, ok := st.Incarnation(); ok && inc == i && st.Status == storage.ReplicaSetAside {
-			ids = append(ids, st.Replica)
-		}
-	}
-	return ids
+// hasArrived reports whether a topic has a directory in quarantine that was not listed.
+func (c *Collector) hasArrived(i storage.Incarnation, listed topicData) (bool, error) {
+	dirs, err := c.Env.Store.QuarantinedOf(i)
+	return slices.ContainsFunc(dirs, func(d storage.QuarantinedDir) bool {
+		return !slices.ContainsFunc(listed.quarantined, func(l storage.QuarantinedDir) bool { return l.Dir == d.Dir })
+	}), err
 }
 
 // note reports why data is kept, once per reason.
