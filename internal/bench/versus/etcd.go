@@ -94,11 +94,16 @@ func (s *etcdSubject) Start(ctx context.Context, dir string, nodes, partitions i
 		}
 	}
 
+	return s.connect(ctx, forClients)
+}
+
+// connect creates a client for each member, at the given addresses, and finds the leader.
+func (s *etcdSubject) connect(ctx context.Context, addrs []string) (err error) {
 	for i, member := range s.members {
 		var client *clientv3.Client
 		if s.inProcess {
 			client = v3client.New(member.Server)
-		} else if client, err = clientv3.New(clientv3.Config{Endpoints: forClients[i : i+1], Logger: zap.NewNop()}); err != nil {
+		} else if client, err = clientv3.New(clientv3.Config{Endpoints: addrs[i : i+1], Logger: zap.NewNop()}); err != nil {
 			return err
 		}
 		s.clients = append(s.clients, client)

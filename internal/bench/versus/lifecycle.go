@@ -71,28 +71,26 @@ type Resizer interface {
 	AddNodes(ctx context.Context, dir string, n int) error
 	// RemoveLastNode returns once the node that was added last is no longer a member.
 	RemoveLastNode(ctx context.Context) error
+	// Reopen closes all nodes, calls closed, and starts them again, each with the settings that it had.
+	Reopen(ctx context.Context, closed func()) error
 }
 
-// resize measures the growth from one node to three, and the removal of a fourth node. Stele gives that
-// node no replica, because the one partition has three.
+// resize measures the growth from one node to three, and the addition and removal of a fourth node. Stele
+// gives that node no replica, because the one partition has three.
 func (r *run) resize(ctx context.Context) error {
 	resizer, err := as[Resizer](r.subject)
 	if err != nil {
 		return err
 	}
-	if err := r.firstWrite(ctx); err != nil {
+	if err := r.growToThree(ctx, resizer); err != nil {
 		return err
 	}
 
 	began := time.Now()
-	if err := resizer.AddNodes(ctx, r.dir, 2); err != nil {
-		return fmt.Errorf("grow: %w", err)
-	}
-	r.Extra["grow_ms"] = milliseconds(time.Since(began))
-
 	if err := resizer.AddNodes(ctx, r.dir, 1); err != nil {
 		return fmt.Errorf("add a fourth node: %w", err)
 	}
+	r.Extra["join_ms"] = milliseconds(time.Since(began))
 
 	began = time.Now()
 	if err := resizer.RemoveLastNode(ctx); err != nil {
@@ -102,6 +100,49 @@ func (r *run) resize(ctx context.Context) error {
 
 	r.Ops = 1
 	return r.firstWrite(ctx)
+}
+
+// grown measures the growth from one node to three while no program waits for it, and then the time
+// until the first write after all three have stopped.
+func (r *run) grown(ctx context.Context) error {
+	resizer, err := as[Resizer](r.subject)
+	if err != nil {
+		return err
+	}
+	if err := r.growToThree(ctx, resizer); err != nil {
+		return err
+	}
+
+	var times []float64
+	for range startRounds {
+		var began time.Time
+		if err := resizer.Reopen(ctx, func() { began = time.Now() }); err != nil {
+			return fmt.Errorf("reopen: %w", err)
+		}
+		if err := r.firstWrite(ctx); err != nil {
+			return err
+		}
+		times = append(times, milliseconds(time.Since(began)))
+	}
+
+	slices.Sort(times)
+	r.Extra["reopened_ms"] = times[len(times)/2]
+	r.Ops = startRounds
+	return nil
+}
+
+// growToThree writes to a single node, and measures the addition of two more.
+func (r *run) growToThree(ctx context.Context, resizer Resizer) error {
+	if err := r.firstWrite(ctx); err != nil {
+		return err
+	}
+
+	began := time.Now()
+	if err := resizer.AddNodes(ctx, r.dir, 2); err != nil {
+		return fmt.Errorf("grow: %w", err)
+	}
+	r.Extra["grow_ms"] = milliseconds(time.Since(began))
+	return nil
 }
 
 // newNodeAddresses creates the directory of a node that joins, and returns it with n free addresses.

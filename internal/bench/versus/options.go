@@ -185,9 +185,9 @@ func validate(c result.Cell) error {
 	switch c.Mode {
 	case "latency", "coldread", "watch", "tail", "commit":
 		forMode = atLeast("value-size", c.ValueSize, 8) // holds a timestamp or a number
-	case "resize":
+	case "resize", "grown":
 		if c.Nodes != 1 || c.Partitions != 1 || c.Delay != 0 {
-			forMode = errors.New("-mode is resize, want -nodes 1 and -partitions 1 with it, and no -delay")
+			forMode = fmt.Errorf("-mode is %s, want -nodes 1 and -partitions 1 with it, and no -delay", c.Mode)
 		}
 	case "transact", "transact-work":
 		forMode = errors.Join(atLeast("value-size", c.ValueSize, 8), atLeast("partitions", c.Partitions, 2))

@@ -41,6 +41,7 @@ var modes = map[string]func(*run, context.Context) error{
 	"restart":       (*run).restart,
 	"start":         (*run).starts,
 	"resize":        (*run).resize,
+	"grown":         (*run).grown,
 	"watch":         (*run).watch,
 	"tail":          (*run).tail,
 	"seek":          (*run).seek,
@@ -102,7 +103,8 @@ func (r *run) start(ctx context.Context) error {
 		s.prefetch = r.Prefetch
 		s.stale = r.Stale
 		s.impatient = r.Mode == "start"
-		s.grows = r.Mode == "resize"
+		s.grows = r.Mode == "resize" || r.Mode == "grown"
+		s.passive = r.Mode == "grown"
 	case *natsSubject:
 		s.stale = r.Stale
 	}

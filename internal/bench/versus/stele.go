@@ -29,6 +29,7 @@ type steleSubject struct {
 
 	impatient bool // Start waits for nothing that a first write would not wait for
 	grows     bool // the topic gets replicas on nodes that join
+	passive   bool // AddNodes only watches the growth, as in a service that never calls WaitInSync
 
 	network
 	routes

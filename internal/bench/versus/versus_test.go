@@ -72,6 +72,8 @@ func TestModesThatChangeTheCluster(t *testing.T) {
 		"-mode start -subjects nats-tcp -nodes 1":   "reopened_ms",
 		"-mode resize -subjects stele -nodes 1":     "remove_ms",
 		"-mode resize -subjects etcd-grpc -nodes 1": "remove_ms",
+		"-mode grown -subjects stele -nodes 1":      "reopened_ms",
+		"-mode grown -subjects etcd-grpc -nodes 1":  "reopened_ms",
 	} {
 		t.Run(flags, func(t *testing.T) {
 			o, err := defaultOptions().with(strings.Fields(flags + " -warmup 0 -duration 10ms"))

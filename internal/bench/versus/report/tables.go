@@ -105,6 +105,8 @@ func markdown(all []*workload) string {
 			extra("Close, ms", "close_ms", 1), extra("Reopened, until the first write, ms", "reopened_ms", 1)),
 		subjectTable("Resizing", inModes(all, "resize"), extra("From one node to three, ms", "grow_ms", 1),
 			extra("Removing a fourth, ms", "remove_ms", 1)),
+		subjectTable("A cluster that grows by itself", inModes(all, "grown"), extra("From one node to three, ms", "grow_ms", 1),
+			extra("Reopened, until the first write, ms", "reopened_ms", 1)),
 		rateTable("One write for many readers, writes per second", inModes(all, "watch", "tail"), p50, cpu),
 		rateTable("Seeks by time, per second", inModes(all, "seek"), p50, cpu),
 		problemTable(all),
