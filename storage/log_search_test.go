@@ -164,7 +164,7 @@ func TestASearchWalksNoMoreThanAReadByOffset(t *testing.T) {
 			return at
 		})
 
-		t.Logf("TOOK frames of %d bytes: %d bytes by offset, %d by key", size, byOffset, byKey)
+		t.Logf("frames of %d bytes: %d bytes by offset, %d by key", size, byOffset, byKey)
 		verified := 2 * int64(max(size+frameHeaderSize, 4<<10))
 		assert.Less(t, byKey, byOffset*5/4+verified, "frames of %d bytes", size)
 	}
