@@ -13,6 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/node/eventloop"
 	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/quiet"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/internal/zones"
 	"github.com/stelelog/stele/metastore"
@@ -265,8 +266,8 @@ func (n *Node) sendProblems(p *parts) {
 			continue
 		}
 
-		// The members keep a quiet client's problems. A certificate that expires in a month would otherwise cost it 600 MB.
-		if n.net.Quiet.Quiet() && problem.Same(own, sent) && time.Since(sentAt) < problem.QuietInterval {
+		// The members keep an idle mirror's problems. A certificate that expires in a month would otherwise cost it 600 MB.
+		if n.net.Quiet.Depth() == quiet.Deep && problem.Same(own, sent) && time.Since(sentAt) < problem.QuietInterval {
 			continue
 		}
 		sent = own

@@ -221,6 +221,11 @@ func (l *extLeader) View(f func(ext.Machine)) {
 
 func (l *extLeader) Changed() <-chan struct{} { return l.replica.part.Changed() }
 
+func (l *extLeader) Serving() bool {
+	term, err := l.replica.activeTerm()
+	return err == nil && term == l.term && l.m.refuses(l.replica) == nil
+}
+
 func (l *extLeader) Bounds() (start, end storage.Offset, err error) { return l.replica.part.Bounds() }
 
 func (l *extLeader) Fetch(from storage.Offset, maxBytes int) ([]byte, error) {

@@ -9,6 +9,8 @@ import (
 	"math"
 	"time"
 
+	"github.com/stelelog/stele/internal/quiet"
+
 	"github.com/stelelog/stele/internal/codec"
 )
 
@@ -37,12 +39,13 @@ import (
 //	 8 data     up to 64 KiB of a stream
 //	 9 end      empty; the sender has no more data
 //	10 finish   outcome of the stream's handler
-//	11 ping     empty for keep-alive, or a receipt: bytes per second u32, or a quiet ping: u8 1
+//	11 ping     empty for keep-alive, or a receipt: bytes per second u32, or a quiet ping: depth u8
 //
 // A receipt says that more of a slow frame has arrived, and at what rate; see tcp_progress.go.
 // Releases up to 0.11.0 send none, and ignore the payload of a ping.
 //
-// A quiet ping asks for rare pings, or agrees to them; see tcp_quiet.go. Releases up to 0.12.0 take it for a keep-alive.
+// A quiet ping asks for fewer pings, or agrees to them; see tcp_quiet.go. Its depth is 1 for deep, and 2 for light.
+// Releases up to 0.12.0 take both for a keep-alive, and 0.13.0 does so with a light one.
 //
 // An outcome is a status u8 (0 done, 1 handler error, 2 not executed), a code u8 + B, and a
 // message that fills the rest of the payload. "u8 + B" is a length byte followed by that many
@@ -283,18 +286,34 @@ func decodeReceipt(b []byte) (bytesPerSecond int, ok bool) {
 	return int(rate), rate <= math.MaxInt32
 }
 
-// quietPing is the payload of a quiet ping.
-const quietPing = "\x01"
+// The payloads of quiet pings.
+const (
+	deepPing  = "\x01"
+	lightPing = "\x02"
+)
 
 // keepAlive returns the payload of a ping that is no receipt.
-func keepAlive(isQuiet bool) []byte {
-	if isQuiet {
-		return []byte(quietPing)
+func keepAlive(depth quiet.Depth) []byte {
+	switch depth {
+	case quiet.Deep:
+		return []byte(deepPing)
+	case quiet.Light:
+		return []byte(lightPing)
+	default:
+		return nil
 	}
-	return nil
 }
 
-func isQuietPing(payload []byte) bool { return string(payload) == quietPing }
+// decodeKeepAlive is the inverse of keepAlive. It takes an unknown payload for an ordinary ping.
+func decodeKeepAlive(payload []byte) quiet.Depth {
+	switch string(payload) {
+	case deepPing:
+		return quiet.Deep
+	case lightPing:
+		return quiet.Light
+	}
+	return quiet.Awake
+}
 
 type outcomeStatus uint8
 

@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele/internal/quiet"
 )
 
 var rewrite = flag.Bool("rewrite", false, "write the golden file anew")
@@ -57,7 +59,8 @@ func samples() []struct {
 		{"finish", appendFrame(nil, frameFinish, appendOutcome(nil, outcome{}), nil)},
 		{"ping", appendFrame(nil, framePing, nil, nil)},
 		{"receipt", appendFrame(nil, framePing, nil, appendReceipt(nil, 32_000))},
-		{"quiet-ping", appendFrame(nil, framePing, nil, keepAlive(true))},
+		{"quiet-ping", appendFrame(nil, framePing, nil, keepAlive(quiet.Deep))},
+		{"light-ping", appendFrame(nil, framePing, nil, keepAlive(quiet.Light))},
 	}
 }
 
@@ -241,8 +244,8 @@ func FuzzPayload(f *testing.F) {
 		if rate, ok := decodeReceipt(b); ok {
 			require.Equal(t, b, appendReceipt(nil, rate))
 		}
-		if isQuietPing(b) {
-			require.Equal(t, b, keepAlive(true))
+		if depth := decodeKeepAlive(b); depth != quiet.Awake {
+			require.Equal(t, b, keepAlive(depth))
 		}
 		if o, err := decodeOutcome(b); err == nil {
 			if len(o.message) <= maxMessage {

@@ -272,9 +272,12 @@ func (t *TCP) watch(mode *quiet.Mode) {
 		case <-ticker.C:
 		}
 
-		isQuiet := mode.Quiet()
+		depth := mode.Depth()
 		for _, c := range t.openConns() {
-			c.tick(isQuiet)
+			c.tick(depth)
+			if c.becameOverdue() {
+				mode.NoteOverdue(c.link.addr)
+			}
 		}
 		t.pruneLinks()
 	}

@@ -95,7 +95,7 @@ func (c *conn) notePing(payload []byte) {
 		c.noteProgress(0, rate)
 		return
 	}
-	c.noteKeepAlive(isQuietPing(payload))
+	c.noteKeepAlive(decodeKeepAlive(payload))
 }
 
 // noteProgress notes that a slow frame moves, in either direction. answered is the call that it answers, or 0.

@@ -23,6 +23,11 @@ func (h quietHandler) QuietMode() *quiet.Mode { return h.mode }
 
 // onQuietLink runs f once a client's connection has been quiet for a minute.
 func onQuietLink(t *testing.T, link pipenet.Link, f func(*linked, *quiet.Mode)) {
+	onLinkOf(t, new(quiet.Mode), link, f)
+}
+
+// onLinkOf is onQuietLink for a given mode.
+func onLinkOf(t *testing.T, mode *quiet.Mode, link pipenet.Link, f func(*linked, *quiet.Mode)) {
 	synctest.Test(t, func(t *testing.T) {
 		t.Cleanup(func() { time.Sleep(time.Minute) }) // for the packets that are still on the link
 		start := func(name string, cfg transport.TCPConfig, h transport.Handler) *transport.TCP {
@@ -36,7 +41,6 @@ func onQuietLink(t *testing.T, link pipenet.Link, f func(*linked, *quiet.Mode)) 
 		}
 
 		l := &linked{T: t}
-		mode := new(quiet.Mode)
 		l.network.SetLink("c", link)
 		start("m", transport.TCPConfig{Listener: l.network.Listen("m")}, whoami{})
 		l.client = start("c", transport.TCPConfig{Dialer: l.network.DialFrom("c")}, quietHandler{mode: mode})
@@ -77,6 +81,24 @@ func TestAQuietConnectionPingsRarelyAndStaysOpen(t *testing.T) {
 
 		require.NoError(l, l.callAs(mode, 0, 0))
 		require.Zero(l, l.client.Stats().Reconnects)
+	})
+}
+
+func TestALightConnectionReportsOnlyAPingThatIsOverdue(t *testing.T) {
+	overdue := make(chan string, 8)
+	mode := quiet.NewLight(func(addr string) { overdue <- addr })
+
+	onLinkOf(t, mode, thinLink, func(l *linked, _ *quiet.Mode) {
+		sent, received := l.pingsIn(2 * time.Minute)
+		require.InDelta(l, 6, sent, 1)
+		require.InDelta(l, 63, received, 4)
+		require.Empty(l, overdue)
+
+		l.network.SetLink("c", pipenet.Link{BlackHole: true})
+		time.Sleep(4 * time.Second)
+		synctest.Wait()
+		require.Len(l, overdue, 1)
+		require.Equal(l, "m", <-overdue)
 	})
 }
 

@@ -3,12 +3,14 @@ package transport
 import (
 	"sync/atomic"
 	"time"
+
+	"github.com/stelelog/stele/internal/quiet"
 )
 
 // tick sends a ping if one is due, and checks the connection's timeouts. It is called every KeepAlive.
-func (c *conn) tick(clientIsQuiet bool) {
+func (c *conn) tick(depth quiet.Depth) {
 	// This comes before the counters are read. The ping that ends the peer's patience has then also ended its silence.
-	cadence := c.nextCadence(clientIsQuiet)
+	cadence := c.nextCadence(depth)
 
 	w := &c.watched
 	// A reader that is not blocked in Read is running a handler or applying backpressure, so

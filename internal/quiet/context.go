@@ -5,10 +5,11 @@ import "context"
 type (
 	wantedKey     struct{}
 	longPollKey   struct{}
+	heldKey       struct{}
 	connectionKey struct{}
 )
 
-// Want returns a context with which stele.Connect starts a client that has a Mode.
+// Want returns a context with which stele.Connect starts a client whose Mode has the depth Deep.
 func Want(ctx context.Context) context.Context { return context.WithValue(ctx, wantedKey{}, true) }
 
 // IsWanted reports whether ctx derives from a result of Want.
@@ -21,6 +22,14 @@ func LongPoll(ctx context.Context) context.Context {
 
 // IsLongPoll reports whether ctx derives from a result of LongPoll.
 func IsLongPoll(ctx context.Context) bool { return ctx.Value(longPollKey{}) != nil }
+
+// Hold marks a long poll that the member may keep for HoldFor. Use it only while the client's depth is Light.
+func Hold(ctx context.Context) context.Context {
+	return context.WithValue(LongPoll(ctx), heldKey{}, true)
+}
+
+// IsHeld reports whether ctx derives from a result of Hold.
+func IsHeld(ctx context.Context) bool { return ctx.Value(heldKey{}) != nil }
 
 // A Connection is the member's end of a client's connection.
 type Connection interface {

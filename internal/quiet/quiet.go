@@ -1,13 +1,17 @@
-// Package quiet lets the client of a mirror stop the traffic that only serves to notice failures quickly, for as long as
-// no call waits for that.
+// Package quiet lets an idle client cut down the traffic that only serves to notice failures quickly.
 //
-// Such a client has one [Mode], which is either awake or quiet. While it is awake, the client behaves like any other.
-// While it is quiet:
+// A client on the built-in transport has one [Mode], which is either awake or quiet. While it is awake, the client behaves
+// like a member. What it leaves out while it is quiet depends on the mode's [Depth]:
 //
-//	transport   both ends of its connections ping rarely (tcp_quiet.go)
-//	peers       it neither probes nor watches the members
-//	metastore   it asks for the metadata every two minutes, instead of keeping a long poll
-//	topic       a partition's leader holds its wait for records for minutes
+//	            Light, for any client                    Deep, for the client of a mirror
+//	transport   members ping every 2 s, and it rarely    both ends ping rarely (tcp_quiet.go)
+//	peers       no rounds of probes; watches are held    neither probes nor watches
+//	metastore   its long poll is held                    it asks every two minutes
+//	queue       its waits for jobs are held
+//	topic                                                a leader holds its wait for records for minutes
+//
+// A held call is a long poll that a member keeps for [HoldFor] instead of a few seconds. Its timeout is too long to find
+// a silent member, so the client ends it as soon as that member's ping is overdue.
 //
 // A call that is answered promptly wakes nothing, so a quiet client can also do occasional work.
 package quiet
@@ -17,6 +21,20 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/notify"
+)
+
+// HoldFor is how long a member keeps a held call if it has no news.
+const HoldFor = time.Minute
+
+// A Depth says how quiet a client is.
+type Depth uint8
+
+const (
+	Awake Depth = iota
+	// Light spares the members' CPU. The client still notices a failure within seconds.
+	Light
+	// Deep spares a metered link. The client may notice a failure only when it makes a call.
+	Deep
 )
 
 const (
@@ -49,14 +67,40 @@ func (a *activity) awake(now time.Time) bool {
 	return busy || a.late > 0 || now.Sub(a.doubted) < doubtFor
 }
 
-// A Mode says whether a client is quiet. It is safe for concurrent use. The zero Mode is awake until Allow is called,
-// and a nil Mode, which every other node has, is always awake.
+// A Mode says whether a client is quiet. It is safe for concurrent use. It is awake until Allow is called, and a nil
+// Mode, which every other node has, is always awake. The zero Mode has the depth Deep.
 type Mode struct {
-	woken notify.Signal
+	woken   notify.Signal
+	overdue func(addr string) // nil unless the depth is Light
 
 	mu       sync.Mutex
 	allowed  bool
 	activity activity
+}
+
+// NewLight returns a Mode of the depth Light. It calls overdue, which must not block, with the address of a member that
+// has missed its ping.
+func NewLight(overdue func(addr string)) *Mode { return &Mode{overdue: overdue} }
+
+// IsLight reports whether the client has the depth Light whenever it is quiet.
+func (m *Mode) IsLight() bool { return m != nil && m.overdue != nil }
+
+// Depth returns how quiet the client is now.
+func (m *Mode) Depth() Depth {
+	switch {
+	case !m.Quiet():
+		return Awake
+	case m.IsLight():
+		return Light
+	}
+	return Deep
+}
+
+// NoteOverdue records that the member at an address has missed its ping.
+func (m *Mode) NoteOverdue(addr string) {
+	if m.IsLight() {
+		m.overdue(addr)
+	}
 }
 
 // Allow records that the cluster supports quiet clients.

@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/internal/engine/machine/groupstate"
 	"github.com/stelelog/stele/internal/engine/request"
+	"github.com/stelelog/stele/internal/quiet"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -148,6 +149,7 @@ func (c *Consumer) heartbeat(ctx context.Context, known groupstate.Revision) (gr
 	}
 	if known != 0 {
 		q.Timeout += interval
+		ctx = quiet.LongPoll(ctx)
 	}
 
 	// The attempt must time out before ctx, so that the next one tries another node.

@@ -16,6 +16,7 @@ import (
 	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/quiet"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -278,13 +279,21 @@ func (q *Queue) watch(p uint32, known source) {
 	}
 
 	origin := 0
-	if q.service.leads(q.partition(p)) {
+	polling := quiet.LongPoll(env.Life)
+	wait := pollTime
+	switch {
+	case q.service.leads(q.partition(p)):
 		origin = localWatch
+	case env.Quiet.Depth() == quiet.Light && known.err == nil: // after a failure, the poll may go to any replica
+		origin = heldWatch
+		polling = quiet.Hold(env.Life)
+		wait = quiet.HoldFor
 	}
+
 	request := newRequest(usualFormat, q.partition(p), origin, queuestate.Op{Kind: kindWatch, Queue: q.id})
 	request.Once = true
-	request.Timeout = pollTime + min(env.CallTimeout, pollTime)
-	response, err := q.service.host.Call(env.Life, request)
+	request.Timeout = wait + min(env.CallTimeout, pollTime)
+	response, err := q.service.host.Call(polling, request)
 	r := report{watch: true, available: int(newDecoder(response).UvarintMax(queuestate.MaxUnsettled)), err: err}
 	if known.doubted && r.available > 0 {
 		request = newRequest(usualFormat, q.partition(p), 0, queuestate.Op{Kind: queuestate.Ack, Queue: q.id})

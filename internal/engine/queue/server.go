@@ -19,7 +19,7 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// pollTime bounds a long poll, and the interval at which an idle server looks for
+// pollTime bounds a long poll that is not held, and the interval at which an idle server looks for
 // removed records.
 const pollTime = 3 * time.Second
 
@@ -103,7 +103,7 @@ func (s *server) Handle(ctx context.Context, body []byte) (response []byte, err 
 
 	switch op.Kind {
 	case kindWatch:
-		return s.watch(ctx, op.Queue, limit == localWatch)
+		return s.watch(ctx, op.Queue, limit)
 	case kindStatus:
 		if limit != staleStatus {
 			if err := s.leader.Barrier(ctx); err != nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/internal/engine/machine/queuestate"
+	"github.com/stelelog/stele/internal/quiet"
 	"github.com/stelelog/stele/storage"
 )
 
@@ -80,6 +81,11 @@ func (l *watchList) tell(n, idle int, now time.Time) time.Duration {
 	return offerTime - age%offerTime
 }
 
+func (l *watchList) endAll() {
+	l.local = endFirst(l.local, len(l.local))
+	l.remote = endFirst(l.remote, len(l.remote))
+}
+
 // endFirst ends the first n polls and returns the others.
 func endFirst(polls []chan struct{}, n int) []chan struct{} {
 	for _, poll := range polls[:n] {
@@ -132,6 +138,15 @@ func (w *watchers) add(id queuestate.Token, local bool, poll chan struct{}) *[]c
 	return polls
 }
 
+// endAll ends the polls of all queues.
+func (w *watchers) endAll() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, l := range w.byQueue {
+		l.endAll()
+	}
+}
+
 // noteLease records that a node has taken records. It may have had too few workers for all, so another is told.
 func (w *watchers) noteLease(id queuestate.Token) {
 	w.mu.Lock()
@@ -142,17 +157,22 @@ func (w *watchers) noteLease(id queuestate.Token) {
 	}
 }
 
-// wakeWatchers ends the polls that are over, whenever the partition changes or a round ends.
+// wakeWatchers ends the polls that are over, whenever the partition changes or a round ends. It also checks every
+// pollTime, on behalf of the held polls, what a new request would find.
 func (s *server) wakeWatchers(ctx context.Context) {
 	clock.Loop(ctx, nil, func() clock.Wake {
 		changed := s.leader.Changed()
-		_, end, _ := s.leader.Bounds() // a watch reports the error when it times out
+		_, end, err := s.leader.Bounds()
+		if err != nil || !s.leader.Serving() {
+			s.watchers.endAll() // the polls find the reason themselves
+		}
 
 		wake := clock.Wake{On: s.watchers.recheck}
 		s.view(func(st *queuestate.State) {
 			var waiting bool
 			if waiting, wake.After = s.endPolls(st.Queues, end); waiting {
 				wake.Or = changed
+				wake.After = cmp.Or(wake.After, pollTime)
 			}
 		})
 		return wake
@@ -185,8 +205,7 @@ func (s *server) endPolls(queues []*queuestate.Queue, end storage.Offset) (waiti
 	deleted := found < len(w.byQueue)
 	for id, l := range w.byQueue {
 		if deleted { // the polls of the other queues find no records, and wait again
-			l.local = endFirst(l.local, len(l.local))
-			l.remote = endFirst(l.remote, len(l.remote))
+			l.endAll()
 		}
 		if len(l.local)+len(l.remote) == 0 {
 			delete(w.byQueue, id)
@@ -195,14 +214,19 @@ func (s *server) endPolls(queues []*queuestate.Queue, end storage.Offset) (waiti
 	return len(w.byQueue) > 0, nextRound
 }
 
-// watch waits up to pollTime for records, and returns how many are available.
-func (s *server) watch(ctx context.Context, id queuestate.Token, local bool) ([]byte, error) {
-	ctx, cancel := clock.CancelAfter(ctx, pollTime)
+// watch waits for records, and returns how many are available. origin is localWatch, heldWatch or 0.
+func (s *server) watch(ctx context.Context, id queuestate.Token, origin int) ([]byte, error) {
+	wait := pollTime
+	if origin == heldWatch {
+		wait = quiet.HoldFor
+	}
+	ctx, cancel := clock.CancelAfter(ctx, wait)
 	defer cancel()
 
+	local := origin == localWatch
 	for told := local; ; told = true {
 		n, err := s.available(id)
-		if (n > 0 && told) || err != nil || ctx.Err() != nil {
+		if (n > 0 && told) || err != nil || ctx.Err() != nil || !s.leader.Serving() {
 			return codec.AppendUvarints(nil, uint64(n)), err
 		}
 		s.watchers.wait(ctx, id, local)

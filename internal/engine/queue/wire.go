@@ -66,6 +66,10 @@ const backlogStatus = 2
 // to 0.5.0 ignore it.
 const localWatch = 1
 
+// heldWatch, as the max messages of kindWatch, asks the leader to wait for quiet.HoldFor instead of pollTime. Releases
+// up to 0.13.0 ignore it.
+const heldWatch = 2
+
 // previewPage, as the wait of kindJobs, asks for at most previewBytes of records. Releases up to 0.12.0 ignore it.
 const previewPage = 1
 

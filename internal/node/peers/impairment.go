@@ -51,6 +51,9 @@ func (n *Network) sampleDisk() {
 	if p.mu.round < p.mu.stalledUntil {
 		p.mu.disk = metastore.DiskFailing
 	}
+	if p.mu.disk != metastore.NotImpaired {
+		n.watchers.impaired.Broadcast()
+	}
 	notify.Wake(p.news)
 }
 

@@ -31,7 +31,17 @@ func (n *Network) serveMetadata(ctx context.Context, q request) ([]byte, error) 
 		filter.Topics = func(all []*metastore.Topic) ([]*metastore.Topic, error) { return gate.Visible(ctx, user, p.Meta, all) }
 	case permit.SeesAll:
 	}
-	return p.Meta.ServePoll(ctx, q.body, filter)
+
+	response, err := p.Meta.ServePoll(ctx, q.body, filter)
+	if err != nil || sight != permit.SeesAll {
+		return response, err
+	}
+
+	// The user may have lost rights while the poll was held.
+	if sight, err = gate.Sight(ctx, user, p.Meta); err != nil || sight != permit.SeesAll {
+		return n.serveMetadata(ctx, q)
+	}
+	return response, nil
 }
 
 // servesInstead reports whether a relay must answer a call itself. The target does not learn the user, so it would send all

@@ -21,8 +21,9 @@ import (
 // disk is 0, or the metastore.Impairment DiskFull or DiskFailing. watchable is 1, or is left out by a
 // release without watchMethod, which is then not called.
 //
-// A watch is a call with an empty request. Its response is empty while the responder runs, and is a
-// probe's response once it stops.
+// A watch is a call whose request is empty, or the byte 1 if it is to be held; see package quiet. Releases
+// up to 0.13.0 ignore the request. The response is empty while the responder runs, and is a probe's
+// response once it stops.
 //
 // Relayed traffic starts with an envelope:
 //
@@ -40,6 +41,7 @@ import (
 const (
 	probeMethod = "link.probe"
 	watchMethod = "link.watch"
+	heldWatch   = "\x01"
 	relayMethod = "link.relay"
 	relayedCode = "relayed "
 

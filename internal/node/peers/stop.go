@@ -10,6 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/quiet"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/transport"
 )
@@ -31,7 +32,7 @@ var errStopped = errors.New("it has stopped")
 // The watcher's side.
 
 // watch waits for a peer to announce its stop, unless another goroutine does. It returns after any error,
-// or once the node is quiet, and the next successful probe calls it again.
+// or once the node has the depth Deep, and the next successful probe calls it again.
 func (n *Network) watch(ctx context.Context, to raftlog.NodeID) {
 	if !n.prober.setWatched(to, true) {
 		return
@@ -40,12 +41,16 @@ func (n *Network) watch(ctx context.Context, to raftlog.NodeID) {
 
 	var response []byte
 	for len(response) == 0 {
-		if n.Quiet.Quiet() {
+		var err error
+		switch n.Quiet.Depth() {
+		case quiet.Awake:
+			response, err = n.callWatch(ctx, to, nil, watchTime+probeTimeout)
+		case quiet.Light:
+			response, err = n.holdWatch(ctx, to)
+		case quiet.Deep:
 			return
 		}
-
-		var err error
-		if response, err = n.callWatch(ctx, to, watchTime+probeTimeout); err != nil {
+		if err != nil {
 			return
 		}
 	}
@@ -53,11 +58,20 @@ func (n *Network) watch(ctx context.Context, to raftlog.NodeID) {
 	// Another node may have taken the address.
 	if reply, err := decodeProbeReply(response); err == nil && reply.node == to {
 		n.noteStop(to)
-		_, _ = n.callWatch(ctx, to, stopGrace) // the confirmation only lets the peer close sooner
+		_, _ = n.callWatch(ctx, to, nil, stopGrace) // the confirmation only lets the peer close sooner
 	}
 }
 
-func (n *Network) callWatch(ctx context.Context, to raftlog.NodeID, timeout time.Duration) ([]byte, error) {
+// holdWatch makes a held watch. Unless that announces a stop, it then probes the peer, whose disk may have ended it.
+func (n *Network) holdWatch(ctx context.Context, to raftlog.NodeID) ([]byte, error) {
+	response, err := n.callWatch(ctx, to, []byte(heldWatch), quiet.HoldFor+probeTimeout)
+	if err == nil && len(response) == 0 && !n.probe(ctx, path{to: to}) {
+		return nil, transport.ErrUnreachable
+	}
+	return response, err
+}
+
+func (n *Network) callWatch(ctx context.Context, to raftlog.NodeID, req []byte, timeout time.Duration) ([]byte, error) {
 	addr, ok := n.Addr(to)
 	if !ok {
 		return nil, transport.ErrUnreachable
@@ -65,7 +79,7 @@ func (n *Network) callWatch(ctx context.Context, to raftlog.NodeID, timeout time
 
 	ctx, cancel := clock.CancelAfter(ctx, timeout)
 	defer cancel()
-	return n.Transport.Call(netaddr.AllowCall(ctx, timeout), addr, watchMethod, nil)
+	return n.Transport.Call(netaddr.AllowCall(ctx, timeout), addr, watchMethod, req)
 }
 
 // setWatched sets link.watched, and reports whether that has changed it.
@@ -123,6 +137,7 @@ func (n *Network) noteStop(node raftlog.NodeID) {
 // watchers holds the peers that must learn of this node's stop. It has at most one entry per call in progress.
 type watchers struct {
 	stopping chan struct{} // closed by AnnounceClose
+	impaired notify.Signal // in each round in which this node's disk is full or failing
 
 	mu      sync.Mutex
 	waiting map[uint64]bool // by node ID
@@ -142,7 +157,8 @@ func (w *watchers) remove(node uint64) {
 	w.changed.Broadcast()
 }
 
-// answerWatch returns the response to a watch: when this node stops, or else after watchTime.
+// answerWatch returns the response to a watch: when this node stops, or else after watchTime. A held
+// watch lasts longer, unless this node's disk is impaired.
 func (n *Network) answerWatch(ctx context.Context, q request) ([]byte, error) {
 	w := &n.watchers
 	announcement := probeReply{node: n.roster.Load().self}
@@ -151,8 +167,23 @@ func (n *Network) answerWatch(ctx context.Context, q request) ([]byte, error) {
 		return announcement.encode(), nil
 	}
 
+	wait := watchTime
+	var impaired <-chan struct{}
+	if string(q.body) == heldWatch {
+		wait = quiet.HoldFor
+		impaired = w.impaired.Wait()
+	}
+	timer := time.NewTimer(wait)
+	defer timer.Stop()
+
 	w.add(q.from.Node)
-	if clock.Sleep(ctx, watchTime, w.stopping) == nil && notify.Closed(w.stopping) {
+	select {
+	case <-w.stopping:
+	case <-impaired:
+	case <-timer.C:
+	case <-ctx.Done():
+	}
+	if ctx.Err() == nil && notify.Closed(w.stopping) {
 		return announcement.encode(), nil
 	}
 	w.remove(q.from.Node)

@@ -34,7 +34,8 @@ type wan struct {
 	issue   func(name string) *stele.TLS
 	disks   map[string]*simfs.FS
 	tick    time.Duration
-	joins   bool // the first members have Join instead of InitialMembers
+	version uint64 // the members' MaxVersion
+	joins   bool   // the first members have Join instead of InitialMembers
 	members [3]*stele.Node
 }
 
@@ -82,6 +83,7 @@ func (w *wan) open(name string, p path) *stele.Node {
 		TLS:            w.issue(name),
 		Secret:         wanSecret,
 		Tick:           w.tick,
+		MaxVersion:     w.version,
 		Dir:            "data",
 		FS:             w.disks[name],
 		JournalBytes:   1 << 20,
