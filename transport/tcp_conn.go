@@ -36,9 +36,9 @@ var (
 // accepting goroutine or a stream) waits for both.
 type conn struct {
 	t      *TCP
-	wire   net.Conn // the TLS session, if there is one
-	under  net.Conn // the raw connection; closing wire could block on the peer
-	br     *bufio.Reader
+	wire   net.Conn      // the TLS session, if there is one
+	under  net.Conn      // the raw connection; closing wire could block on the peer
+	br     *bufio.Reader // nil while the reader waits without it; see tcp_buffers.go
 	lane   lane
 	dialed bool
 	out    *sendQueue
@@ -67,6 +67,7 @@ type conn struct {
 
 	link    *link   // nil unless a link has dialed it
 	arrival arrival // owned by the reader
+	rest    rest    // owned by the reader
 	pauses  pauses
 	quiet   quietness
 
@@ -86,7 +87,7 @@ type conn struct {
 func (t *TCP) newConn(wire, under net.Conn) *conn {
 	c := &conn{t: t, wire: wire, under: under, offered: baseVersion, proof: new(proof)}
 	c.ctx, c.cancel = context.WithCancelCause(quiet.WithConnection(context.Background(), (*quietConn)(c)))
-	c.br = bufio.NewReaderSize((*metered)(c), readBuffer)
+	c.takeReadBuffer()
 	return c
 }
 
@@ -94,6 +95,9 @@ func (t *TCP) newConn(wire, under net.Conn) *conn {
 type metered conn
 
 func (m *metered) Read(b []byte) (int, error) {
+	if len(m.rest.unread) > 0 {
+		return m.rest.handOver(b), nil
+	}
 	if m.arrival.begun && m.arrival.since.IsZero() {
 		m.arrival.since = time.Now()
 	}
@@ -141,6 +145,8 @@ func (c *conn) recheckPeer() {
 func (c *conn) receive(limit int, take func(kind frameKind, payload []byte) error) error {
 	for {
 		kind, payload, err := c.readFrame(limit)
+		c.rest.pinged = kind == framePing
+
 		switch {
 		case errors.Is(err, errChecksum):
 			c.t.stats.corrupt.Add(1)
@@ -190,7 +196,7 @@ func unexpected(kind frameKind, l lane) error {
 
 // send writes queued items until the connection or the queue closes.
 func (c *conn) send() error {
-	w := frameWriter{c: c, scratch: make([]byte, 0, scratchSize)}
+	w := frameWriter{c: c}
 	var items []item
 	for {
 		var ok bool
@@ -276,14 +282,21 @@ const (
 // one buffer and references large ones.
 type frameWriter struct {
 	c       *conn
-	scratch []byte
-	from    int // scratch[:from] is already in vec
+	scratch []byte // nil between two calls of writeAll
+	from    int    // scratch[:from] is already in vec
 	size    int
 	vec     net.Buffers
 	writing net.Buffers // the unwritten part of vec during a write
 }
 
 func (w *frameWriter) writeAll(items []item) error {
+	scratch := scratchBuffers.Get().(*[scratchSize]byte)
+	w.scratch = scratch[:0]
+	defer func() {
+		w.scratch = nil
+		scratchBuffers.Put(scratch)
+	}()
+
 	if err := w.sendIdentity(); err != nil {
 		return err
 	}

@@ -56,6 +56,10 @@ func (c *conn) awaitFrame() error {
 	if c.lane == laneStream {
 		return nil // it has no calls, and its writes may block for any time
 	}
+
+	if err := c.waitWithoutBuffer(); err != nil {
+		return err
+	}
 	if _, err := c.br.Peek(1); err != nil {
 		return err
 	}
