@@ -165,8 +165,8 @@
 // every learner at once, and promotes no learner for 12 seconds. A call times out after 10 seconds,
 // so by then the leader knows which learners are unreachable.
 //
-// A cluster of one or two voters does not wait if one change can take it to three, because it then
-// survives the death of any one learner. promote_early.go has the conditions.
+// A node that has just joined does not wait if one change leaves three or more voters that respond, because
+// the cluster then survives the death of any one learner. promote_early.go has the conditions.
 //
 // A cluster has at most five voters. Any further learners are standbys, which keep requesting
 // promotion. A standby replaces a voter that leaves. It also replaces a voter that is marked dead

@@ -12,17 +12,17 @@ import (
 
 // An ordinary promotion waits for the learner's next request, and for PromoteAfter under a new leader.
 // That keeps the vote from a node that dies right after it has joined, which matters because two voters
-// stop if either fails. A change that ends with three voters needs no such wait: the cluster survives the
-// death of any one learner, during the change and after it. Such a promotion is called early.
+// stop if either fails. A change that ends with three or more voters, all of which respond, needs no such wait:
+// the cluster survives the death of any one learner, during the change and after it. Such a promotion is called early.
 //
-// Two learners do die together if they run the same faulty build. So a learner asks early only while its program
-// is waiting for the vote, and would therefore also have lived until an ordinary promotion.
+// Two learners do die together if they run the same faulty build. So a learner asks early only once its program
+// has shown that it can start; see PromoterConfig.Awaited.
 //
 // The learners request it with a method of their own. A leader could not tell an ordinary request that
 // comes early from one that is due, and would promote a single learner.
 
 const (
-	// earlyVoters is the number of voters after an early promotion.
+	// earlyVoters is the least number of voters after an early promotion.
 	earlyVoters = 3
 
 	// A learner asks every earlyEvery, for earlyFor after each change of the learners.
@@ -31,11 +31,19 @@ const (
 	// earlyRequestLasts is how long a request shows that its sender is alive. It is short, so that
 	// a node that has died is not promoted together with the next one that joins.
 	earlyRequestLasts = 200 * time.Millisecond
+	// earlyContact is how recently each voter must have responded to the leader.
+	earlyContact = time.Second
 )
 
 // earlyVotes returns the learners that can bring the cluster to three voters now, in one change, or nil.
+// If it has that many, it returns at most one.
 func earlyVotes(f *Facts) []*Known {
-	if ok, _ := f.canChangeConf(); !ok || f.Version < since.EarlyVotes || f.Rules.MaxVoters < earlyVoters {
+	if ok, _ := f.canChangeConf(); !ok || f.Version < since.EarlyVotes {
+		return nil
+	}
+
+	missing := max(earlyVoters-len(f.Conf.Voters), 1)
+	if len(f.Conf.Voters)+missing > f.Rules.MaxVoters {
 		return nil
 	}
 
@@ -46,8 +54,9 @@ func earlyVotes(f *Facts) []*Known {
 	var learners []*Known
 	for i := range f.Members {
 		k := &f.Members[i]
-		if k.Seat == SeatVoter && (!f.alive(k) || k.Liveness.Draining()) {
-			return nil // fewer than three would stay
+		responds := k.Self || (f.alive(k) && k.Idle <= earlyContact)
+		if k.Seat == SeatVoter && (!responds || k.Liveness.Draining()) {
+			return nil // the majority could come to depend on a new voter
 		}
 
 		ordinary := k.Liveness.Replaces == 0 && !k.Liveness.Disposable // the others have rules of their own
@@ -56,8 +65,7 @@ func earlyVotes(f *Facts) []*Known {
 		}
 	}
 
-	missing := earlyVoters - len(f.Conf.Voters)
-	if missing <= 0 || len(learners) < missing {
+	if len(learners) < missing {
 		return nil
 	}
 	return learners[:missing]
@@ -96,6 +104,7 @@ func (s *Steward) promoteEarly(ctx context.Context, k *Known) Reply {
 type earlyRequests struct {
 	learners []raftlog.ReplicaID // as last seen
 	until    time.Time           // monotonic
+	voted    bool                // the replica has been a voter
 }
 
 // due reports whether the replica self should ask now.
@@ -105,8 +114,12 @@ func (e *earlyRequests) due(conf raftlog.ConfState, self raftlog.ReplicaID, now 
 		e.until = now.Add(earlyFor)
 	}
 
-	canGrow := len(conf.Voters) < earlyVoters && len(conf.Voters)+len(conf.Learners) >= earlyVoters
-	return canGrow && SeatOf(conf, self) == SeatLearner && now.Before(e.until)
+	// A node that has lost its vote may have been flapping.
+	seat := SeatOf(conf, self)
+	e.voted = e.voted || seat == SeatVoter
+
+	canGrow := len(conf.Voters)+len(conf.Learners) >= earlyVoters
+	return canGrow && seat == SeatLearner && !e.voted && now.Before(e.until)
 }
 
 // pause waits until the next ordinary request is due, and requests an early promotion meanwhile.

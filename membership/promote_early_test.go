@@ -12,7 +12,7 @@ import (
 )
 
 // Property: J10, J11
-func TestEarlyVotesAlwaysMakeThreeVoters(t *testing.T) {
+func TestEarlyVotesLeaveAtLeastThreeVoters(t *testing.T) {
 	unchanged := func(*Facts, *Known) {}
 	for name, c := range map[string]struct {
 		members, voters int
@@ -23,7 +23,8 @@ func TestEarlyVotesAlwaysMakeThreeVoters(t *testing.T) {
 		"one voter and three learners": {4, 1, unchanged, "bc"},
 		"two voters and a learner":     {3, 2, unchanged, "c"},
 		"a second voter":               {2, 1, unchanged, ""},
-		"a fourth voter":               {4, 3, unchanged, ""},
+		"a fourth voter":               {5, 3, unchanged, "d"},
+		"a sixth voter":                {6, 5, unchanged, ""},
 
 		"one has not asked":        {3, 1, func(_ *Facts, k *Known) { k.asksEarly = false }, ""},
 		"one was not reached":      {3, 1, func(_ *Facts, k *Known) { k.reached = false }, ""},
@@ -33,6 +34,7 @@ func TestEarlyVotesAlwaysMakeThreeVoters(t *testing.T) {
 		"it replaces a voter":      {3, 2, func(_ *Facts, k *Known) { k.Liveness.Replaces = 2 }, ""},
 		"a voter drains":           {3, 2, func(f *Facts, _ *Known) { f.Members[1].Liveness.Departure = metastore.Drains }, ""},
 		"a voter is dead":          {3, 2, func(f *Facts, _ *Known) { dead(&f.Members[1]) }, ""},
+		"a voter is silent":        {4, 3, func(f *Facts, _ *Known) { f.Members[1].Idle = 2 * time.Second }, ""},
 		"another change runs":      {3, 1, func(f *Facts, _ *Known) { f.Changing = true }, ""},
 		"two voters are the limit": {3, 1, func(f *Facts, _ *Known) { f.Rules.MaxVoters = 2 }, ""},
 		"an older cluster version": {3, 1, func(f *Facts, _ *Known) { f.Version-- }, ""},
@@ -77,4 +79,5 @@ func TestALearnerAsksEarlyForAMomentAfterEachJoin(t *testing.T) {
 	require.False(t, e.due(conf(2, 3), 2, now), "the other learner may never ask")
 	require.True(t, e.due(conf(2, 3, 4), 2, now))
 	require.False(t, e.due(conf(2, 3, 4), 1, now), "it is a voter")
+	require.False(t, e.due(raftlog.ConfState{Voters: []raftlog.ReplicaID{2, 3, 4}, Learners: []raftlog.ReplicaID{1}}, 1, now), "it was demoted")
 }

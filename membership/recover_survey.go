@@ -110,8 +110,8 @@ func surveyedPartition(p metastore.Partition) SurveyedPartition {
 	for _, a := range p.Replicas {
 		s.Replicas = append(s.Replicas, SurveyedReplica{Replica: a.Replica, Node: a.Node})
 	}
-	if p.Target.Adds() {
-		s.Replicas = append(s.Replicas, SurveyedReplica{p.Target.Add.Replica, p.Target.Add.Node, true})
+	for _, a := range p.Target.Added() {
+		s.Replicas = append(s.Replicas, SurveyedReplica{a.Replica, a.Node, true})
 	}
 	return s
 }

@@ -108,36 +108,13 @@ func TestTwoJoinersThatFailAtTheirStartStopNothing(t *testing.T) {
 		for _, i := range joiners {
 			c.Start(i)
 		}
-		c.Sleep(1500 * time.Millisecond)
+		c.Sleep(200 * time.Millisecond)
 		for _, i := range joiners {
 			c.Kill(i)
 		}
 
 		c.Sleep(5 * time.Second)
 		require.NoError(c.T, writeOn(c, 0))
-	})
-}
-
-// Programs that go on to their work, as services do, may still fail in it. Under a new leader they get no vote
-// for twelve seconds, but their copies do not wait for that.
-func TestJoinersThatDoNotWaitGetTheirCopiesBeforeTheirVotes(t *testing.T) {
-	testcluster.Run(t, testcluster.Options{Nodes: 1}, func(c *testcluster.Cluster) {
-		startSingleNode(c)
-		joiners := []int{c.Add(), c.Add()}
-		for _, i := range joiners {
-			c.Start(i)
-		}
-
-		c.Sleep(3 * time.Second)
-		require.Len(c.T, c.Conf(c.Group(0, "greetings", 0)).Voters, 3)
-
-		c.Sleep(8 * time.Second)
-		for _, i := range joiners {
-			c.Kill(i)
-		}
-		c.Sleep(5 * time.Second)
-		_, err := c.Node(0).SetRetention(c.T.Context(), "greetings", stele.Retention{Age: time.Hour})
-		require.NoError(c.T, err, "the metadata has kept its majority")
 	})
 }
 

@@ -98,6 +98,9 @@ func TestEventsOfMembers(t *testing.T) {
 		d := c.Member(fourth).Name
 		c.Start(fourth)
 		c.WaitReady()
+		c.Kill(fourth) // a node that has restarted gets no early vote, so its promotion is deferred
+		c.Start(fourth)
+		c.WaitReady()
 		witness := c.Member((leader + 1) % 3).Name
 		told := func(want ...stele.MemberChangeKind) {
 			c.Eventually(func() bool { return slices.Equal(all.of(witness, d), want) }, "told")

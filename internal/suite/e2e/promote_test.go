@@ -38,6 +38,9 @@ func TestAVoteHasToWait(t *testing.T) {
 		fourth := c.Add()
 		c.Start(fourth)
 		c.WaitReady()
+		c.Kill(fourth) // only a node that has just joined gets an early vote
+		c.Start(fourth)
+		c.WaitReady()
 		leader := (c.MetadataLeader() + 1) % 3
 		require.NoError(t, c.Node(fourth).TransferLeadership(t.Context(), stele.TopicPartition{}, c.Member(leader).Name))
 		began := time.Now()
