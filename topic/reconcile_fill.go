@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// fillsAtOnce is how many local replicas copy a log at a time. The others wait until their
-	// leaders prompt them again.
+	// fillsAtOnce is how many local replicas copy a log at a time. The others start as those
+	// copies end.
 	fillsAtOnce = 8
 	// installWait bounds how long a pass waits for a replica to be closed and its
 	// reset to be synced.
@@ -99,9 +99,9 @@ func (rc *reconciler) startFills() {
 
 	copies := rc.copies()
 	for _, r := range behind {
+		r.awaitsFill.Store(copies >= fillsAtOnce)
 		if copies >= fillsAtOnce {
-			r.behind.Store(0) // its leader will prompt it again
-			continue
+			continue // the end of a copy causes the next pass
 		}
 		rc.fills[r.ID] = rc.m.startFill(r, raftlog.NodeID(r.behind.Load()))
 		copies++
