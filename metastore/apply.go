@@ -243,10 +243,8 @@ func (t *tx) releaseLoad(p Partition) {
 		t.addLoad(a.Node, -1, -leads)
 	}
 
-	if p.Target.Adds() {
-		t.addLoad(p.Target.Add.Node, -1, 0)
-	}
 	if p.Target != nil {
+		t.unassign(p.Target)
 		t.freeSlot(p.Target)
 	}
 }

@@ -143,7 +143,7 @@ func without[T any](list []T, f func(T) bool) []T {
 // updateMove updates c.moves after a change to partition p.
 func (c *catalog) updateMove(i raftlog.Incarnation, p Partition) {
 	c.moves = without(c.moves, func(m Move) bool { return m.Group == p.Group })
-	if m, ok := moveOf(i, p); ok {
+	if m, ok := moveOf(i, p); ok && !m.Target.Waits {
 		at, _ := slices.BinarySearchFunc(c.moves, m.Group, func(m Move, g raftlog.GroupID) int { return cmp.Compare(m.Group, g) })
 		c.moves = slices.Insert(c.moves, at, m)
 	}
@@ -239,7 +239,7 @@ func (c *catalog) assignments(node raftlog.NodeID) (all []NodeAssignment) {
 // assignmentOn returns node's assignment for p. Its Replica is zero if node has none.
 func assignmentOn(t *Topic, p Partition, node raftlog.NodeID) NodeAssignment {
 	r, _ := p.On(node)
-	return NodeAssignment{t, p, r, p.Target.Adds() && p.Target.Add.Replica == r}
+	return NodeAssignment{t, p, r, slices.Contains(p.Target.Added(), Assignment{r, node})}
 }
 
 // replicaDead reports whether r was allocated and is no longer assigned to group g. IDs are
@@ -255,7 +255,8 @@ func (c *catalog) replicaDead(g raftlog.GroupID, r raftlog.ReplicaID) bool {
 		return c.nodeOf(r) == 0
 	}
 	p := c.partition(g)
-	return p.position(r) < 0 && (p.Target == nil || p.Target.Add.Replica != r)
+	added := slices.ContainsFunc(p.Target.Added(), func(a Assignment) bool { return a.Replica == r })
+	return p.position(r) < 0 && !added
 }
 
 // partition returns the partition of group g, or the zero Partition.

@@ -280,15 +280,15 @@ func (t *tx) keepOnly(i raftlog.Incarnation, p Partition, r raftlog.ReplicaID) {
 		t.addLoad(a.Node, 0, 1-leads)
 	}
 
-	if p.Target != nil {
-		switch add := p.Target.Add; add.Replica {
-		case 0: // a removal
-		case r:
-			left = []Assignment{add}
-			t.addLoad(add.Node, 0, 1)
-		default:
+	for _, add := range p.Target.Added() {
+		if add.Replica != r {
 			t.addLoad(add.Node, -1, 0)
+			continue
 		}
+		left = []Assignment{add}
+		t.addLoad(add.Node, 0, 1)
+	}
+	if p.Target != nil {
 		t.freeSlot(p.Target)
 		p.Target = nil
 	}

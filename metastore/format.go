@@ -93,6 +93,8 @@ import (
 //	                   command that creates, stages, seeds or grows topics
 //	78 identified      ticket command                   version 9; see package once; a whole command 6, 14, 34, 46 or 73
 //	82 set delay       child:id delay seen              version 12; of the child's attachment; fields as in 37
+//	83 start pair      as 16, then node                 version 12; the second destination
+//	84 set move waits  incarnation:id index generation waits(1)      version 12
 //
 //	stamp  = Unix milliseconds by the proposing leader's clock
 //	member = node replica nonce:id name:str addr:str
@@ -131,7 +133,9 @@ import (
 //	                                          2 group n {replica node} generation n {replica} move(1) [replica node remove stamp]
 //	                                          1 until the first move, 2 from then on, when generation is above 0;
 //	                                          the second list is the group's initial configuration; move 1: in progress
-//	                                          (replica and node 0: it only removes); move 2: it is stuck
+//	                                          (replica and node 0: it only removes); move 2: it is stuck;
+//	                                          version 12: moves 3 and 4 are as 1 and 2, then {replica node} of the
+//	                                          second destination; move 5: it waits for one
 //	'q'                        request IDs    history                           version 9; see package once
 //	'r' node(u64)              removed        1 nonce:id name:str
 //	                                          2 as 1                            version 8: it left automatically
@@ -332,13 +336,15 @@ const (
 	// typeVersion11 announces support for version 11 in the same way.
 	typeVersion11 CommandType = 80
 	// typeVersion12 announces support for version 12 in the same way.
-	typeVersion12 CommandType = 81
-	typeSetDelay  CommandType = 82
+	typeVersion12    CommandType = 81
+	typeSetDelay     CommandType = 82
+	typeStartPair    CommandType = 83
+	typeSetMoveWaits CommandType = 84
 )
 
 // NewestCommand is the newest command type that this build supports. A node announces it when
 // joining and in heartbeats.
-const NewestCommand = typeSetDelay
+const NewestCommand = typeSetMoveWaits
 
 // errMalformed is wrapped by every decoding error.
 var errMalformed = errors.New("metastore: malformed")

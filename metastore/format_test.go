@@ -97,6 +97,8 @@ func goldenCommands() []command {
 		placeAvoiding{avoidance{[]raftlog.NodeID{1}, []raftlog.NodeID{4, 300}}, addPartitions{inc(7), 300}},
 		identified{once.NewTicket(7, 300), setReplicas{inc(7), 5}},
 		setDelay{inc(8), time.Hour, 300},
+		startPair{startMove{MoveRequest{inc(7), 3, 300, 4, 0}, 1000}, 5},
+		setMoveWaits{inc(7), 3, 300, true},
 	}
 }
 
@@ -104,7 +106,7 @@ func goldenCommands() []command {
 func movedPartition() Partition {
 	return Partition{
 		Index: 3, Group: 7, Replicas: []Assignment{{14, 1}, {300, 4}}, Generation: 3,
-		Target: &Target{Assignment{301, 3}, 14, 1000, false}, first: []raftlog.ReplicaID{14, 15},
+		Target: &Target{Add: Assignment{301, 3}, Remove: 14, Started: 1000}, first: []raftlog.ReplicaID{14, 15},
 	}
 }
 
@@ -432,6 +434,9 @@ func FuzzRecords(f *testing.F) {
 	f.Add(byte(8), namedProducer{producer{9, 2}, [16]byte{7}}.encode())
 	f.Add(byte(6), appendPartition(nil, Partition{Index: 0, Group: 7, Replicas: []Assignment{{1, 2}}}))
 	f.Add(byte(6), appendPartition(nil, movedPartition()))
+	for _, p := range growingPartitions() {
+		f.Add(byte(6), appendPartition(nil, p))
+	}
 	f.Add(byte(6), append([]byte{2, 7, 0, 1}, huge...))
 	f.Add(byte(9), appendLiveness(nil, Liveness{1000, NewestCommand, true, true, LeavesForced, 3, DiskFailing, true, true}))
 	f.Add(byte(10), removal{raftlog.Nonce{3}, "node-3", true}.encode())

@@ -21,7 +21,7 @@ func TestStuckMovesAreNotCounted(t *testing.T) {
 		require.ErrorAs(t, v.mustReject(t, stuck), new(*ClusterVersionError))
 		v.mustApply(t, setVersion{5}, stuck, stuck)
 		require.Zero(t, newTx(v).moves())
-		require.Equal(t, &Target{Assignment{22, 4}, 14, 900, true}, newTx(v).partition(inc(1), 0).Target)
+		require.Equal(t, &Target{Add: Assignment{22, 4}, Remove: 14, Started: 900, Stuck: true}, newTx(v).partition(inc(1), 0).Target)
 		require.ErrorIs(t, v.mustReject(t, setMoveStuck{inc(1), 0, 2, false}), ErrStale)
 		v.mustApply(t, resumed, resumed)
 		require.EqualValues(t, 1, newTx(v).moves())

@@ -231,23 +231,30 @@ func (c *checker) target(p Partition, catalog *catalog) {
 		return
 	}
 
-	to := p.Target.Add.Node
-	c.replica(p.Target.Add.Replica)
-	if slices.Contains(p.first, p.Target.Add.Replica) {
-		c.tx.fail(corrupt("move target %v is in the initial configuration of %v", p.Target.Add.Replica, p.Group))
-	}
-	_, ok := catalog.member(to)
-	twice := slices.ContainsFunc(p.Replicas, func(a Assignment) bool { return a.Node == to })
-	if !ok || twice {
-		c.tx.fail(corrupt("move target %v is on %v, which is not a member or already has a replica", p.Target.Add.Replica, to))
-	}
 	if r := p.Target.Remove; r != 0 && p.position(r) < 0 {
 		c.tx.fail(corrupt("move removes %v, which is not a replica of %v", r, p.Group))
 	}
+	if !p.Target.Adds() {
+		c.tx.fail(corrupt("the move of %v adds no replica", p.Group))
+	}
 
-	l := c.loads[to]
-	l.Replicas++
-	c.loads[to] = l
+	holders := slices.Clone(p.Replicas)
+	for _, add := range p.Target.Added() {
+		c.replica(add.Replica)
+		if slices.Contains(p.first, add.Replica) {
+			c.tx.fail(corrupt("move target %v is in the initial configuration of %v", add.Replica, p.Group))
+		}
+		_, ok := catalog.member(add.Node)
+		twice := slices.ContainsFunc(holders, func(a Assignment) bool { return a.Node == add.Node })
+		if !ok || twice {
+			c.tx.fail(corrupt("move target %v is on %v, which is not a member or already has a replica", add.Replica, add.Node))
+		}
+		holders = append(holders, add)
+
+		l := c.loads[add.Node]
+		l.Replicas++
+		c.loads[add.Node] = l
+	}
 }
 
 func (c *checker) moves(catalog *catalog) {

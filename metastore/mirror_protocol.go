@@ -134,7 +134,7 @@ func (u *mirrorUpdate) encode() []byte {
 func appendMirrored(b []byte, t *Topic) []byte {
 	b = appendUint(append(append(b, t.Incarnation[:]...), t.head().encode()...), uint64(len(t.Partitions)))
 	for _, p := range t.Partitions {
-		b = appendPartition(b, p)
+		b = appendPartition(b, p.forClients())
 	}
 	return b
 }

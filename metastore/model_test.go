@@ -305,7 +305,7 @@ func (m *model) start(c startMove) (any, error) {
 	}
 	p.first = p.FirstReplicas()
 	p.Generation++
-	p.Target = &Target{Assignment{m.replica, c.To}, c.Remove, c.Stamp, false}
+	p.Target = &Target{Add: Assignment{m.replica, c.To}, Remove: c.Remove, Started: c.Stamp}
 	m.replica++
 	return *p, nil
 }

@@ -82,9 +82,6 @@ func (c startMove) apply(t *tx) (any, error) {
 		return p, nil
 	}
 
-	m, known := t.member(c.To)
-	_, holds := p.On(c.To)
-	inProgress := t.moves()
 	switch {
 	case !head.State.Kept():
 		return nil, named(ErrTopicDeleting, head.Name)
@@ -96,15 +93,14 @@ func (c startMove) apply(t *tx) (any, error) {
 		return nil, fmt.Errorf("%w: %s/%d has no %v", ErrStale, head.Name, p.Index, c.Remove)
 	case c.To == 0 && c.Remove != 0 && t.cluster().Version >= since.Resizing:
 		return c.startRemoval(t, head, p)
-	case !known:
-		return nil, t.noMember(c.To)
-	case holds:
-		return nil, named(ErrReplicaExists, m.Name)
-	case m.Liveness.Dead:
-		return nil, named(ErrMemberDead, m.Name)
-	case m.Liveness.Draining():
-		return nil, named(ErrMemberDraining, m.Name)
-	case inProgress >= MaxMoves:
+	}
+
+	_, holds := p.On(c.To)
+	if err := t.checkDestination(c.To, holds); err != nil {
+		return nil, err
+	}
+	inProgress := t.moves()
+	if inProgress >= MaxMoves {
 		return nil, ErrTooManyMoves
 	}
 
@@ -113,15 +109,42 @@ func (c startMove) apply(t *tx) (any, error) {
 	}
 	p.Generation++
 	p.Target = &Target{
-		Add:     Assignment{raftlog.ReplicaID(t.next(counterReplica)), c.To},
+		Add:     t.assign(c.To),
 		Remove:  c.Remove,
 		Started: c.Stamp,
 	}
 
-	t.addLoad(c.To, 1, 0)
 	t.putMoves(inProgress + 1)
 	t.putPartition(c.Incarnation, p)
 	return p, nil
+}
+
+// checkDestination returns why a move may not add a replica on node, or nil. holds says that it has one.
+func (t *tx) checkDestination(node raftlog.NodeID, holds bool) error {
+	switch m, known := t.member(node); {
+	case !known:
+		return t.noMember(node)
+	case holds:
+		return named(ErrReplicaExists, m.Name)
+	case m.Liveness.Dead:
+		return named(ErrMemberDead, m.Name)
+	case m.Liveness.Draining():
+		return named(ErrMemberDraining, m.Name)
+	}
+	return nil
+}
+
+// assign allocates a replica on node, and counts it in the node's load.
+func (t *tx) assign(node raftlog.NodeID) Assignment {
+	t.addLoad(node, 1, 0)
+	return Assignment{raftlog.ReplicaID(t.next(counterReplica)), node}
+}
+
+// unassign takes the replicas that a move adds out of their nodes' loads.
+func (t *tx) unassign(move *Target) {
+	for _, a := range move.Added() {
+		t.addLoad(a.Node, -1, 0)
+	}
 }
 
 // endMove identifies the move to end. Add is unique to one move.
@@ -187,7 +210,7 @@ func (c finishMove) apply(t *tx) (any, error) {
 	p.Replicas = slices.Clone(p.Replicas)
 	at := p.position(p.Target.Remove)
 	if at < 0 {
-		p.Replicas = append(p.Replicas, p.Target.Add)
+		p.Replicas = append(p.Replicas, p.Target.Added()...)
 	} else {
 		leads := 0
 		if at == 0 {
@@ -216,7 +239,7 @@ func (c cancelMove) apply(t *tx) (any, error) {
 		return nil, err
 	}
 
-	t.addLoad(p.Target.Add.Node, -1, 0)
+	t.unassign(p.Target)
 	c.end(t, p)
 	return nil, nil
 }
@@ -250,7 +273,7 @@ func (c setMoveStuck) apply(t *tx) (any, error) {
 	switch {
 	case err != nil:
 		return nil, err
-	case p.Generation != c.Generation || p.Target == nil:
+	case p.Generation != c.Generation || p.Target == nil || p.Target.Waits:
 		return nil, stale(head, p, c.Generation)
 	case p.Target.Stuck == c.Stuck:
 		return nil, nil
@@ -297,7 +320,7 @@ func (t *tx) addLoad(n raftlog.NodeID, replicas, leads int) {
 
 // freeSlot stops counting a move towards the limit on concurrent moves.
 func (t *tx) freeSlot(move *Target) {
-	if !move.Stuck {
+	if !move.Stuck && !move.Waits {
 		t.putMoves(t.moves() - 1)
 	}
 }

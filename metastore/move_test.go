@@ -26,7 +26,7 @@ func TestAMoveReplacesAReplica(t *testing.T) {
 	p := v.mustApply(t, c).(Partition)
 	require.Equal(t, Partition{
 		Index: 0, Group: 2, Replicas: []Assignment{{14, 1}, {15, 2}, {16, 3}}, Generation: 1,
-		Target: &Target{Assignment{22, 4}, 14, 900, false}, first: []raftlog.ReplicaID{14, 15, 16},
+		Target: &Target{Add: Assignment{22, 4}, Remove: 14, Started: 900}, first: []raftlog.ReplicaID{14, 15, 16},
 	}, p)
 	require.Equal(t, load{1, 0}, newTx(v).load(4), "move targets count")
 	c.Stamp = 950

@@ -386,12 +386,57 @@ func appendPartition(b []byte, p Partition) []byte {
 	if p.Target == nil {
 		return append(b, 0)
 	}
-	move := byte(1)
-	if p.Target.Stuck {
-		move = 2
+	b = appendAssignment(append(b, p.Target.state()), p.Target.Add)
+	b = appendUint(appendUint(b, uint64(p.Target.Remove)), uint64(p.Target.Started))
+	if p.Target.Second.Replica != 0 {
+		b = appendAssignment(b, p.Target.Second)
 	}
-	b = appendAssignment(append(b, move), p.Target.Add)
-	return appendUint(appendUint(b, uint64(p.Target.Remove)), uint64(p.Target.Started))
+	return b
+}
+
+// The states of a move in a partition's record.
+const (
+	moveRuns = iota + 1
+	moveStuck
+	pairRuns
+	pairStuck
+	moveWaits
+)
+
+func (t *Target) state() byte {
+	switch pair := t.Second.Replica != 0; {
+	case t.Waits:
+		return moveWaits
+	case pair && t.Stuck:
+		return pairStuck
+	case pair:
+		return pairRuns
+	case t.Stuck:
+		return moveStuck
+	}
+	return moveRuns
+}
+
+// target reads a partition's move, which may be nil.
+func (d *decoder) target() *Target {
+	state := d.UvarintMax(moveWaits)
+	if state == 0 {
+		return nil
+	}
+
+	t := &Target{
+		Add:     d.assignment(),
+		Remove:  raftlog.ReplicaID(d.Uvarint()),
+		Started: Stamp(d.Uvarint()),
+		Stuck:   state == moveStuck || state == pairStuck,
+		Waits:   state == moveWaits,
+	}
+	if state == pairRuns || state == pairStuck {
+		if t.Second = d.assignment(); t.Second.Replica == 0 {
+			d.Failf("a pair without a second replica")
+		}
+	}
+	return t
 }
 
 func appendAssignment(b []byte, a Assignment) []byte {
@@ -421,9 +466,7 @@ func (d *decoder) partition(index uint32) Partition {
 		d.Failf("a partition of version 2 that was never moved")
 	}
 	p.first = d.replicas()
-	if move := d.UvarintMax(2); move != 0 {
-		p.Target = &Target{d.assignment(), raftlog.ReplicaID(d.Uvarint()), Stamp(d.Uvarint()), move == 2}
-	}
+	p.Target = d.target()
 	return p
 }
 

@@ -208,7 +208,7 @@ func appendTopic(b []byte, t *Topic) []byte {
 
 	b = appendUint(b, uint64(len(t.Partitions)))
 	for _, p := range t.Partitions {
-		b = appendPartition(b, p)
+		b = appendPartition(b, p.forClients())
 	}
 	return b
 }

@@ -294,6 +294,13 @@ type Target struct {
 	// Stuck is set while the move makes no progress. It then does not count towards
 	// MaxMoves.
 	Stuck bool
+	// Second is another new replica, which gets its vote together with Add; see Store.StartPair. It is
+	// usually zero, and always on a client.
+	Second Assignment
+	// Waits is set once Add has copied the log of the partition's only replica, and follows it without a vote
+	// until a third node can take a copy. Such a move is not in progress: it does not count towards MaxMoves,
+	// Store.Moves omits it, and a client does not see it.
+	Waits bool
 }
 
 // FirstReplicas returns the initial configuration of the partition's raft group, preferred
@@ -318,8 +325,10 @@ func (p Partition) On(node raftlog.NodeID) (raftlog.ReplicaID, bool) {
 			return a.Replica, true
 		}
 	}
-	if p.Target.Adds() && p.Target.Add.Node == node {
-		return p.Target.Add.Replica, true
+	for _, a := range p.Target.Added() {
+		if a.Node == node {
+			return a.Replica, true
+		}
 	}
 	return 0, false
 }
@@ -428,7 +437,7 @@ func (t *tx) replaceLostSystemPartitions() error {
 				return err
 			}
 			if p.Target != nil { // the move had no replica to copy from
-				t.addLoad(p.Target.Add.Node, -1, 0)
+				t.unassign(p.Target)
 				t.freeSlot(p.Target)
 			}
 

@@ -20,7 +20,8 @@ import (
 //	9  types up to 78   placement that avoids members, request IDs
 //	10 type 79          streams from other clusters in partitions
 //	11 type 80          reports of those streams
-//	12 types up to 82   changing an attachment's delay; new requests and commands of transactions and leases
+//	12 types up to 84   changing an attachment's delay; moves that add two replicas; new requests and
+//	                    commands of transactions and leases
 //
 // A command is not proposed before the cluster has its version. If one reaches the log anyway,
 // it is rejected at apply, but builds that do not know its type can no longer use the state.
@@ -49,7 +50,7 @@ var newestAt = [NewestVersion + 1]CommandType{
 	9:  typeIdentified,
 	10: typeVersion10,
 	11: typeVersion11,
-	12: typeSetDelay,
+	12: typeSetMoveWaits,
 }
 
 // VersionOf returns the highest cluster version supported by a build with the given newest

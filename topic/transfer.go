@@ -72,7 +72,12 @@ func (m *Manager) successor(p metastore.Partition, at TopicPartition, to raftlog
 			return have.Replica, nil
 		}
 	}
-	if p.Target != nil && p.Target.Add.Node == to {
+
+	_, isNew := p.On(to)
+	if isNew && p.Target.Waits {
+		return 0, raftlog.Refused(fmt.Errorf("topic: the replica of %v on %s has no vote until a third node joins", at, m.nameOf(to)))
+	}
+	if isNew {
 		return 0, raftlog.Retry(fmt.Errorf("topic: the replica of %v on %s is still catching up", at, m.nameOf(to)))
 	}
 	return 0, raftlog.Refused(wire.WithoutOutcome(fmt.Errorf("%w: %s has no replica of %v", ErrNoReplica, m.nameOf(to), at)))

@@ -60,7 +60,7 @@ func (c *call) listReassignments(
 	for _, t := range c.node.Topics() {
 		out := kmsg.ListPartitionReassignmentsResponseTopic{Topic: t.Name}
 		for _, p := range t.Partitions {
-			if p.Target != nil && (req.Topics == nil || slices.Contains(asked[t.Name], int32(p.Index))) {
+			if p.Target != nil && !p.Target.Waits && (req.Topics == nil || slices.Contains(asked[t.Name], int32(p.Index))) {
 				out.Partitions = append(out.Partitions, reassignmentOf(p))
 			}
 		}
@@ -78,10 +78,10 @@ func reassignmentOf(p metastore.Partition) (out kmsg.ListPartitionReassignmentsR
 			out.RemovingReplicas = []int32{brokerID(r.Node)}
 		}
 	}
-	if node := p.Target.Add.Node; node != 0 {
-		out.AddingReplicas = []int32{brokerID(node)}
-		if !slices.Contains(out.Replicas, brokerID(node)) {
-			out.Replicas = append(out.Replicas, brokerID(node))
+	for _, a := range p.Target.Added() {
+		out.AddingReplicas = append(out.AddingReplicas, brokerID(a.Node))
+		if !slices.Contains(out.Replicas, brokerID(a.Node)) {
+			out.Replicas = append(out.Replicas, brokerID(a.Node))
 		}
 	}
 	return out

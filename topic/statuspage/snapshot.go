@@ -263,7 +263,7 @@ func (t *topicRow) add(p *partition) {
 
 func (b builder) addMove(p *partition) {
 	target := p.place.Target
-	if target == nil {
+	if target == nil || target.Waits {
 		return
 	}
 	row := moveRow{Move: p.move, Stuck: target.Stuck, Partition: p, Started: target.Started.Time().UTC()}

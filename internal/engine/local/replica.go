@@ -85,14 +85,14 @@ func (r *Replica) Relocate(p *metastore.Partition) {
 	}
 }
 
-// PeersOf maps the replicas of a partition, including one that a move is adding, to their nodes.
+// PeersOf maps the replicas of a partition, including those that a move is adding, to their nodes.
 func PeersOf(p *metastore.Partition) map[storage.ReplicaID]storage.NodeID {
 	peers := make(map[storage.ReplicaID]storage.NodeID, len(p.Replicas)+1)
 	for _, a := range p.Replicas {
 		peers[a.Replica] = a.Node
 	}
-	if p.Target.Adds() {
-		peers[p.Target.Add.Replica] = p.Target.Add.Node
+	for _, a := range p.Target.Added() {
+		peers[a.Replica] = a.Node
 	}
 	return peers
 }
@@ -125,8 +125,10 @@ func NodeOf(p metastore.Partition, id storage.ReplicaID) storage.NodeID {
 			return a.Node
 		}
 	}
-	if p.Target != nil && p.Target.Add.Replica == id {
-		return p.Target.Add.Node
+	for _, a := range p.Target.Added() {
+		if a.Replica == id {
+			return a.Node
+		}
 	}
 	return 0
 }

@@ -128,10 +128,7 @@ func (l *Log) report(meta *metastore.Store) {
 	for _, group := range slices.Sorted(maps.Keys(pending)) {
 		if p, ok := l.groups[group]; ok {
 			if now, changed := update(p.Group); changed {
-				replicas := p.Replicas
-				if p.Target.Adds() {
-					replicas = append(slices.Clone(replicas), p.Target.Add)
-				}
+				replicas := slices.Concat(p.Replicas, p.Target.Added())
 				changes = append(changes, change{now, fmt.Sprintf("%s/%d", p.topic.Name, p.Index), name(now.leader, replicas)})
 			}
 		}

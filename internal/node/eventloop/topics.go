@@ -21,7 +21,7 @@ func (l *Loop) recordTopic(t metastore.Topic) {
 	for _, p := range t.Partitions {
 		replicas := p.Replicas
 		if p.Target.Adds() {
-			replicas = append(slices.Clone(replicas), p.Target.Add)
+			replicas = slices.Concat(replicas, p.Target.Added())
 		}
 		l.groups[p.Group] = groupPlacement{record.TopicPartition{Topic: t.Name, Partition: p.Index}, replicas}
 	}

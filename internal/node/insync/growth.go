@@ -46,6 +46,35 @@ func dueCopies(v View, self raftlog.NodeID) (due []Partition) {
 	return due
 }
 
+// onlyFollows reports whether self must catch up in p as a learner, but does not wait for its vote. That vote
+// depends on another node's copy, and to wait for it would block a rollout that starts one node at a time.
+func (c *Check) onlyFollows(v View, p Partition, self raftlog.NodeID) bool {
+	if !p.Target.Adds() || p.Target.Add.Node != self {
+		return false
+	}
+
+	// The second destination of a pair always waits for the votes of both.
+	if p.Target.Second.Replica != 0 {
+		return c.cfg.Restarted
+	}
+
+	mayTakeCopy := func(m metastore.Member) bool {
+		_, holds := p.On(m.Node)
+		return !holds && m.Liveness.TakesReplicas()
+	}
+	return p.Target.Waits && (c.cfg.Restarted || !slices.ContainsFunc(v.Members, mayTakeCopy))
+}
+
+// followed returns the partitions for which onlyFollows holds, and whose replica is not marked dead.
+func (c *Check) followed(v View, self raftlog.NodeID) (all []Partition) {
+	for p := range v.partitions {
+		if c.onlyFollows(v, p, self) && !v.majorityDead(p.Partition) {
+			all = append(all, p)
+		}
+	}
+	return all
+}
+
 // describeCopies says which copies a node waits for, or returns "" if there are none.
 func describeCopies(due []Partition) string {
 	if len(due) == 0 {
@@ -62,7 +91,7 @@ func describeCopies(due []Partition) string {
 // missingGrowth describes the copies that self is due to get and has room for, or returns "".
 // hasReplicas says whether self holds any replica.
 func (c *Check) missingGrowth(ctx context.Context, v View, self raftlog.NodeID, hasReplicas bool) string {
-	due := dueCopies(v, self)
+	due := slices.DeleteFunc(dueCopies(v, self), func(p Partition) bool { return c.onlyFollows(v, p, self) })
 	if len(due) == 0 {
 		return ""
 	}
@@ -79,7 +108,7 @@ func (c *Check) missingGrowth(ctx context.Context, v View, self raftlog.NodeID, 
 	// The last plan may be older than a member that has no replica yet. A running copy is awaited
 	// in any case, which saves the request for the leader's report.
 	planned := hasReplicas || time.Since(c.openSince) >= plannedAfter
-	copying := slices.ContainsFunc(due, func(p Partition) bool { return p.Target != nil && !p.Target.Stuck })
+	copying := slices.ContainsFunc(due, func(p Partition) bool { return p.Target != nil && !p.Target.Stuck && !p.Target.Waits })
 	if planned && !copying {
 		noRoom := c.noRoom(ctx, v.Leader)
 		due = slices.DeleteFunc(due, func(p Partition) bool { return noRoom[p.Group] })

@@ -166,8 +166,8 @@ func (v lagView) missing() map[storage.NodeID]bool {
 				for _, r := range p.Replicas {
 					nodes[r.Node] = true
 				}
-				if p.Target != nil && p.Target.Add.Node != 0 {
-					nodes[p.Target.Add.Node] = true
+				for _, r := range p.Target.Added() {
+					nodes[r.Node] = true
 				}
 			}
 		}

@@ -3,8 +3,10 @@ package move
 import (
 	"time"
 
+	"github.com/stelelog/stele/internal/engine/local"
 	"github.com/stelelog/stele/internal/standing"
 	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/storage"
 )
 
 // Canceling a move discards its copy, which may have taken hours. If the partition needs the copy and only the
@@ -41,13 +43,12 @@ func awaitsDestination(t *metastore.Topic, p metastore.Partition, copies memberC
 	return !surplus && !copies.hasSpare(p)
 }
 
-// awaits reports whether the move of w keeps its copy although the destination is down.
-func (mv *Mover) awaits(w *moveWork, place metastore.Partition, copies memberCopies) bool {
-	to := place.Target.Add.Node
+// awaits reports whether the move of r keeps its copy although the destination to is down.
+func (mv *Mover) awaits(r *local.Replica, place metastore.Partition, to storage.NodeID, copies memberCopies) bool {
 	if c := copies[to]; !c.Down || c.Member.Draining() || mv.DeadFor(to) >= awaitFor {
 		return false
 	}
 
-	t, err := mv.Env.Meta.TopicByIncarnation(w.r.Incarnation)
+	t, err := mv.Env.Meta.TopicByIncarnation(r.Incarnation)
 	return err == nil && awaitsDestination(&t, place, copies)
 }

@@ -86,7 +86,7 @@ func (mv *Mover) LocalDisk() []byte {
 	for _, r := range mv.Env.Replicas.All() {
 		bytes := mv.DiskBytes(r)
 		switch place := r.Where(); {
-		case place.Target.Adds() && place.Target.Add.Replica == r.ID:
+		case slices.Contains(addedBy(place.Target), r.ID):
 			d.Capacity += bytes + max(r.Copied.Load()-r.LogBytes(), 0)
 		case bytes >= emptyLog:
 			d.Capacity += bytes

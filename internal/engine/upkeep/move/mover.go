@@ -89,7 +89,7 @@ type Mover struct {
 // change, and how fast the new replica catches up. Losing it is harmless.
 type moveWork struct {
 	r      *local.Replica
-	follow rounds
+	follow [2]rounds     // of the replicas that the move adds
 	commit storage.Index // commit index at the previous step
 	change string
 	id     raftlog.ChangeID
@@ -129,7 +129,7 @@ func (mv *Mover) pass() time.Duration {
 	led := map[wire.Address]bool{}
 	var begun []chan struct{}
 	for _, r := range mv.leading() {
-		if r.Where().Target == nil && !r.Lead.Load().Learners {
+		if (r.Where().Target == nil && !r.Lead.Load().Learners) || mv.rests(r) {
 			continue
 		}
 		led[r.Address] = true
@@ -278,12 +278,13 @@ func (mv *Mover) step(w *moveWork) {
 		return
 	}
 
+	missing := max(w.follow[0].missing, w.follow[1].missing)
 	mv.led.Store(w.r.Address, progress{
 		moveID:  moveID{place.Group, place.Generation},
 		phase:   next.phase,
-		missing: w.follow.missing,
+		missing: missing,
 	})
-	mv.OnProgress(w.r, next.phase, next.why, w.follow.missing)
+	mv.OnProgress(w.r, next.phase, next.why, missing)
 	if next.step == stepWait && next.phase == phaseFills && w.hurries() {
 		promptFollowers(ctx, w.r)
 	}
@@ -338,19 +339,26 @@ func (mv *Mover) take(ctx context.Context, w *moveWork, place metastore.Partitio
 			w.transferAt = now.Add(transferPause * now.Sub(began))
 		}
 		return err
+	case stepPause, stepResume:
+		return mv.Env.Meta.SetMoveWaits(ctx, moveOf(w.r, place), next.step == stepPause)
 	}
 	return mv.endMove(ctx, w, place, next)
 }
 
-// endMove records in the metadata that a move is finished or canceled.
-func (mv *Mover) endMove(ctx context.Context, w *moveWork, place metastore.Partition, next nextStep) error {
-	move := metastore.Move{
-		Incarnation: w.r.Incarnation,
-		Partition:   w.r.Partition,
+// moveOf returns the move of r, which has the placement place.
+func moveOf(r *local.Replica, place metastore.Partition) metastore.Move {
+	return metastore.Move{
+		Incarnation: r.Incarnation,
+		Partition:   r.Partition,
 		Group:       place.Group,
 		Generation:  place.Generation,
 		Target:      *place.Target,
 	}
+}
+
+// endMove records in the metadata that a move is finished or canceled.
+func (mv *Mover) endMove(ctx context.Context, w *moveWork, place metastore.Partition, next nextStep) error {
+	move := moveOf(w.r, place)
 	if next.removed != 0 {
 		move.Target.Remove = next.removed
 	}
@@ -405,8 +413,9 @@ func (mv *Mover) facts(w *moveWork, place metastore.Partition, now time.Time) *m
 		}
 	}
 
+	added := addedBy(place.Target)
 	for _, r := range s.Conf.Learners {
-		if (place.Target == nil || place.Target.Add.Replica != r) && mv.Env.Meta.ReplicaDead(place.Group, r) {
+		if !slices.Contains(added, r) && mv.Env.Meta.ReplicaDead(place.Group, r) {
 			f.orphans = append(f.orphans, r)
 		}
 	}
@@ -428,10 +437,15 @@ func (mv *Mover) facts(w *moveWork, place metastore.Partition, now time.Time) *m
 		return f
 	}
 
-	f.destination = mv.destination(place.Target.Add.Node)
-	if slices.Contains(s.Conf.Learners, place.Target.Add.Replica) && mv.awaits(w, place, copies) {
-		f.destination = destinationDead
-		w.stuck = now // after its return, the destination needs time to show progress
+	f.needsPair = mv.needsPair(w.r, place)
+	f.unproven = mv.unproven(place.Target)
+	for _, a := range place.Target.Added() {
+		state := mv.destination(a.Node)
+		if slices.Contains(s.Conf.Learners, a.Replica) && mv.awaits(w.r, place, a.Node, copies) {
+			state = destinationDead
+			w.stuck = now // after its return, the destination needs time to show progress
+		}
+		f.destination = max(f.destination, state)
 	}
 	if f.destination == destinationAlive && place.Target.Stuck && now.Sub(w.stuck) >= lostAfter {
 		f.destination = destinationStuck
@@ -444,17 +458,21 @@ func (mv *Mover) facts(w *moveWork, place metastore.Partition, now time.Time) *m
 
 	successorHasSpace := false
 	presentTicks := mv.Env.PresentTicks()
-	w.follow.election, _ = mv.Env.Host.ElectionTimeout()
+	caughtUp := 0
 	for _, p := range s.Progress {
 		responding := p.SinceContact >= 0 && p.SinceContact <= presentTicks // negative without any contact in this term
 		if p.Replica == place.Target.Remove && responding {
 			f.contested = f.replacesLost
 		}
-		switch p.Replica {
-		case place.Target.Add.Replica:
-			w.follow.observe(now, p.Match, s.Last)
-			f.caughtUp = w.follow.caughtUp() && responding
-		case s.Replica: // the leader is not its own successor
+		switch i := slices.Index(added, p.Replica); {
+		case i >= 0:
+			follow := &w.follow[i]
+			follow.election, _ = mv.Env.Host.ElectionTimeout()
+			follow.observe(now, p.Match, s.Last)
+			if follow.caughtUp() && responding {
+				caughtUp++
+			}
+		case p.Replica == s.Replica: // the leader is not its own successor
 		default:
 			if slices.Contains(s.Conf.Voters, p.Replica) && responding {
 				f.successor = true
@@ -462,6 +480,7 @@ func (mv *Mover) facts(w *moveWork, place metastore.Partition, now time.Time) *m
 			}
 		}
 	}
+	f.caughtUp = caughtUp == len(added)
 	f.declined = f.successor && !successorHasSpace
 	return f
 }

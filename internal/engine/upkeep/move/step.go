@@ -26,6 +26,8 @@ import (
 // If O leads and is the only replica, or the others have full disks, N first becomes another
 // voter, then takes over, and then O is removed.
 //
+// A partition with one replica avoids a configuration of two voters; see pair.go.
+//
 // If the destination dies or drains, the learner is removed and the move canceled.
 //
 // A move is canceled only while N is in no configuration. It finishes only when no quorum can
@@ -46,7 +48,7 @@ func (p Phase) String() string {
 	return enum.Name(p, "phase(%d)", "unknown", "started", "fills", "swaps", "finished", "cancelled")
 }
 
-// destination is the state of a move's destination node.
+// destination is the state of a move's destination node. A pair has the higher state of its two.
 type destination uint8
 
 const (
@@ -67,7 +69,9 @@ type moveFacts struct {
 	orphans      []storage.ReplicaID // learners that the metadata has permanently dropped
 	target       *metastore.Target
 	destination  destination
-	caughtUp     bool // the new replica keeps up with the leader
+	caughtUp     bool // each new replica keeps up with the leader
+	needsPair    bool // the new replica gets its vote only together with another
+	unproven     bool // see Mover.unproven
 	successor    bool // another voter is responsive and could lead
 	declined     bool // all such voters have full disks, so they decline a transfer
 	replacesLost bool // the new replica's node replaces the old one's, whose disk is lost
@@ -86,10 +90,12 @@ const (
 	stepTransfer                 // transfer leadership
 	stepFinish                   // finish the move in the metadata
 	stepCancel                   // cancel the move in the metadata
+	stepPause                    // record in the metadata that the move waits for a second destination
+	stepResume                   // record in the metadata that it does not
 )
 
 func (s moveStep) String() string {
-	return enum.Name(s, "step(%d)", "none", "wait", "change", "transfer", "finish", "cancel")
+	return enum.Name(s, "step(%d)", "none", "wait", "change", "transfer", "finish", "cancel", "pause", "resume")
 }
 
 // nextStep is a step with its arguments.
@@ -117,6 +123,8 @@ func stepOf(f *moveFacts) nextStep {
 		return f.stepOfRemoval()
 	case slices.Contains(f.conf.Voters, f.target.Add.Replica):
 		return f.stepOfVoter()
+	case f.target.Second.Replica != 0:
+		return f.stepOfPair()
 	case slices.Contains(f.conf.Learners, f.target.Add.Replica):
 		return f.stepOfLearner()
 	}
@@ -178,8 +186,14 @@ func (f *moveFacts) stepOfLearner() nextStep {
 
 	swap := raftlog.Change{Voters: []storage.ReplicaID{add}}
 	switch {
+	case f.target.Waits && f.needsPair:
+		return nextStep{}
+	case f.target.Waits:
+		return nextStep{step: stepResume, phase: phaseFills, why: "the partition is to have two voters"}
 	case !f.caughtUp:
 		return nextStep{step: stepWait, phase: phaseFills, why: "the new replica is not caught up"}
+	case f.needsPair:
+		return nextStep{step: stepPause, phase: phaseFills, why: "the new replica gets no vote until a third node has a copy"}
 	case f.storeLoading:
 		return nextStep{step: stepWait, phase: phaseFills, why: "the store has not loaded on the new replica"}
 	case f.contested:

@@ -37,6 +37,14 @@ func factsOf(t *testing.T, line string) *moveFacts {
 			f.target = &metastore.Target{Add: metastore.Assignment{Replica: arg()[0]}}
 		case "for":
 			f.target.Remove = arg()[0]
+		case "and":
+			f.target.Second.Replica = arg()[0]
+		case "waits":
+			f.target.Waits = true
+		case "alone":
+			f.needsPair = true
+		case "unproven":
+			f.unproven = true
 		case "caught":
 			f.caughtUp = true
 		case "unsafe":
@@ -126,6 +134,23 @@ func TestStepOfAMove(t *testing.T) {
 		"123+4 self 1 add 4 caught":                "change vote 4", // adds a replica
 		"1234 self 1 add 4":                        "finish",
 		"123+4 self 3 add 4 for 3 caught":          "wait", // no other voter responds
+		// A partition that grows with its cluster goes from one voter to three.
+		"1+2 self 1 add 2 alone":                  "wait",
+		"1+2 self 1 add 2 alone caught":           "pause",
+		"1+2 self 1 add 2 alone caught waits":     "none",
+		"1+2 self 1 add 2 alone waits lost":       "change remove 2",
+		"1+2 self 1 add 2 caught waits":           "resume",
+		"12 self 1 add 2 alone":                   "finish",
+		"1 self 1 add 2 and 3":                    "change learn 2 learn 3",
+		"1+2 self 1 add 2 and 3 caught":           "change learn 3",
+		"1+23 self 1 add 2 and 3":                 "wait",
+		"1+23 self 1 add 2 and 3 caught dead":     "wait",
+		"1+23 self 1 add 2 and 3 caught unproven": "wait",
+		"1+23 self 1 add 2 and 3 caught":          "change vote 2 vote 3",
+		"1+23 self 1 add 2 and 3 lost":            "change remove 2 remove 3",
+		"1 self 1 add 2 and 3 lost":               "cancel",
+		"123/1 self 1 add 2 and 3 lost":           "wait",
+		"123 self 1 add 2 and 3 lost":             "finish",
 	} {
 		t.Run(line, func(t *testing.T) {
 			require.Equal(t, want, stepOf(factsOf(t, line)).String())

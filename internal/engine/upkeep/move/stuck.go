@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"maps"
 	"math"
+	"slices"
 	"sync"
 	"time"
 
@@ -85,7 +86,7 @@ func (mv *Mover) Progress() []byte {
 			continue
 		}
 		id := moveID{m.Group, m.Generation}
-		if r.ID == m.Target.Add.Replica {
+		if slices.Contains(addedBy(&m.Target), r.ID) {
 			copied := uint64(r.Copied.Load()) + mv.storeLoaded(r) + r.Queued.Load()
 			all = append(all, progress{moveID: id, copied: copied})
 		}
@@ -135,6 +136,18 @@ func (b *best) observe(reports []progress) (advanced bool) {
 		b.idle = 0
 	}
 	return advanced
+}
+
+// sumCopies returns the reports of a move with one count of what was copied. The two destinations of a pair
+// count separately, and the lower count would look like a setback.
+func sumCopies(reports []progress) []progress {
+	sums := make([]progress, 1, len(reports)+1)
+	for _, p := range reports {
+		sums[0].copied += p.copied
+		p.copied = 0
+		sums = append(sums, p)
+	}
+	return sums
 }
 
 // blame counts the recent moves to a node that got stuck.
@@ -198,7 +211,7 @@ func (mv *Mover) judge(moves []metastore.Move, known map[moveID]*best) map[moveI
 		}
 		now[id] = b
 
-		advanced := b.observe(reports[id]) && seen
+		advanced := b.observe(sumCopies(reports[id])) && seen
 		stuck := b.idle >= stuckAfter || (m.Target.Stuck && !advanced)
 		if p, ok := mv.partitionOf(m); ok && obstructed(p, mv.liveness) {
 			stuck = true
@@ -210,6 +223,9 @@ func (mv *Mover) judge(moves []metastore.Move, known map[moveID]*best) map[moveI
 		log := mv.Env.Logger.With(zap.Stringer("group", m.Group), zap.String("to", local.NameOf(mv.Env.Meta, m.Target.Add.Node)))
 		if stuck && b.idle == stuckAfter {
 			mv.blame(m.Target.Add.Node) // before the planner can start another move
+			if second := m.Target.Second.Node; second != 0 {
+				mv.blame(second)
+			}
 		}
 		if err := mv.Env.Meta.SetMoveStuck(ctx, m, stuck); err != nil {
 			log.Debug("failed to update a move's stuck mark", zap.Bool("stuck", stuck), zap.Error(err))
@@ -235,13 +251,11 @@ func (mv *Mover) partitionOf(m metastore.Move) (metastore.Partition, bool) {
 func (mv *Mover) poll(moves []metastore.Move) map[moveID][]progress {
 	nodes := map[storage.NodeID]bool{}
 	for _, m := range moves {
-		nodes[m.Target.Add.Node] = true
 		p, _ := mv.partitionOf(m)
-		for _, a := range p.Replicas {
+		for _, a := range slices.Concat(p.Replicas, m.Target.Added()) {
 			nodes[a.Node] = true
 		}
 	}
-	delete(nodes, 0)
 
 	reports := map[moveID][]progress{}
 	for _, body := range mv.callAll(nodes, MethodProgress, mv.Progress, pollTimeout) {

@@ -20,8 +20,8 @@ func (mv *Mover) liveness(node storage.NodeID) metastore.Liveness {
 // obstructed reports whether the metadata shows that the move of p cannot finish now. Such a move
 // gives up its slot.
 func obstructed(p metastore.Partition, of livenessOf) bool {
-	if p.Target.Adds() {
-		if to := of(p.Target.Add.Node); to.Down() || to.Draining() {
+	for _, a := range p.Target.Added() {
+		if to := of(a.Node); to.Down() || to.Draining() {
 			return true
 		}
 	}

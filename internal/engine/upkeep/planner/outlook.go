@@ -116,7 +116,7 @@ func (p *planner) sparesWithoutRoom(pp *planPartition) (spares []*planNode) {
 	}
 
 	needed := from != nil || len(pp.places) < p.wanted(pp)
-	if !needed || pp.busy || pp.unmeasured || !p.hasQuorum(pp, -1) || p.destination(pp, from) != nil {
+	if !needed || (pp.busy && !pp.waits()) || pp.unmeasured || !p.hasQuorum(pp, -1) || p.destination(pp, from) != nil {
 		return nil
 	}
 

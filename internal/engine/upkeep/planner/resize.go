@@ -18,6 +18,7 @@ type planPolicy struct {
 	zoneDue []raftlog.NodeID              // members that may be about to announce a zone
 	leaders bool                          // even out the preferred leaders
 	delayed []raftlog.NodeID              // members that have failed repeatedly
+	pairs   bool                          // a partition with one replica may gain two in one move
 }
 
 // run plans up to limit moves, the most urgent first.
@@ -25,6 +26,8 @@ func (p *planner) run(limit int, policy planPolicy) Plan {
 	p.stuck = policy.stuck
 	p.behind = policy.behind
 	p.noteDisks(policy.disks)
+	p.pairs = policy.pairs && !p.anyDisposable
+	p.noteLargeMoves()
 	for _, id := range policy.lost {
 		p.node(id).lost = true
 	}
@@ -76,8 +79,9 @@ func (p *planner) each(step func(pp *planPartition, limit int), limit int) {
 	}
 }
 
-// hasSlot reports whether fewer than limit moves are planned or in progress.
-func (p *planner) hasSlot(limit int) bool { return len(p.plan.Moves)+p.inProgress < limit }
+// hasSlot reports whether fewer than limit moves are planned or in progress. A pair makes two copies,
+// and counts twice.
+func (p *planner) hasSlot(limit int) bool { return len(p.plan.Moves)+p.inProgress+p.pairCount < limit }
 
 // mayStart reports whether a move of pp can begin and make progress. Without a
 // quorum it would only occupy one of the limited slots.

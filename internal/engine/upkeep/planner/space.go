@@ -183,8 +183,8 @@ func (p *planner) relief(from *planNode, may func(pp *planPartition, from, to *p
 
 		// An empty replica frees nothing, but on a full disk it cannot take writes.
 		helps := pp.bytes > 0 || from.pressure() == full
-		stuck := pp.part.Target != nil && pp.part.Target.Stuck
-		if !helps || stuck || !pp.topic.State.Kept() {
+		stalled := pp.part.Target != nil && !runs(pp.part.Target)
+		if !helps || stalled || !pp.topic.State.Kept() {
 			continue
 		}
 

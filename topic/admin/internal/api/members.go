@@ -184,7 +184,7 @@ func (a *ClusterAnswer) addPlacement(topics []stele.Topic, at map[stele.NodeID]i
 			for _, r := range p.Replicas {
 				of(r.Node, func(m *MemberInfo) { m.Replicas++ })
 			}
-			if p.Target == nil {
+			if p.Target == nil || p.Target.Waits {
 				continue
 			}
 
@@ -197,6 +197,11 @@ func (a *ClusterAnswer) addPlacement(topics []stele.Topic, at map[stele.NodeID]i
 				}
 			}
 			a.Moves = append(a.Moves, move)
+
+			if second := p.Target.Second.Node; second != 0 {
+				of(second, func(m *MemberInfo) { m.MovesIn++ })
+				a.Moves = append(a.Moves, MoveInfo{Topic: t.Name, Partition: p.Index, To: names[second]})
+			}
 		}
 	}
 }

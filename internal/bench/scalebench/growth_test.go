@@ -1,0 +1,279 @@
+//go:build integration
+
+package scalebench
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/testcluster"
+	"github.com/stelelog/stele/internal/testkit/virtual"
+	"github.com/stelelog/stele/metastore"
+)
+
+// The tests in this file grow a single node whose programs never call WaitInSync. Their times are virtual.
+
+func runSingleNode(t *testing.T, seed uint64, test func(c *testcluster.Cluster)) {
+	testcluster.Run(t, testcluster.Options{Nodes: 1, Seed: seed}, func(c *testcluster.Cluster) {
+		startSingleNode(c)
+		test(c)
+	})
+}
+
+// join starts a new node, and returns its index.
+func join(c *testcluster.Cluster) int {
+	i := c.Add()
+	c.Start(i)
+	return i
+}
+
+// voters returns the number of voters of the topic "greetings".
+func voters(c *testcluster.Cluster) int { return len(c.Conf(c.Group(0, "greetings", 0)).Voters) }
+
+// moveOf returns the move of the topic "greetings", or nil.
+func moveOf(c *testcluster.Cluster) *metastore.Target {
+	topics := c.Node(0).Topics()
+	i := slices.IndexFunc(topics, func(t stele.Topic) bool { return t.Name == "greetings" })
+	return topics[i].Partitions[0].Target
+}
+
+// grown reports whether the metadata and every partition have that many voters, as node i knows them.
+func grown(c *testcluster.Cluster, i, size int) bool {
+	for _, t := range c.Node(i).Topics() {
+		for _, p := range t.Partitions {
+			if len(p.Replicas) < min(size, 3) {
+				return false
+			}
+		}
+	}
+	return len(c.Conf(1).Voters) == size
+}
+
+// timeToGrow starts new nodes until the cluster has that size, and returns how long it takes to have grown.
+func timeToGrow(c *testcluster.Cluster, nodes, size int) time.Duration {
+	began := time.Now()
+	for range size - nodes {
+		join(c)
+	}
+	require.True(c.T, virtual.Until(time.Minute, 10*time.Millisecond, func() bool { return grown(c, 0, size) }))
+
+	c.T.Logf("grown after %v", time.Since(began))
+	return time.Since(began)
+}
+
+// problemsOf returns the codes and details of the cluster's problems.
+func problemsOf(c *testcluster.Cluster) string {
+	problems, err := c.Node(0).Problems(c.T.Context())
+	require.NoError(c.T, err)
+
+	var text strings.Builder
+	for _, p := range problems {
+		fmt.Fprintln(&text, p.Code, p.Detail)
+	}
+	return text.String()
+}
+
+func waitInSync(c *testcluster.Cluster, i int) {
+	ctx, cancel := context.WithTimeout(c.T.Context(), time.Minute)
+	defer cancel()
+	require.NoError(c.T, c.Node(i).WaitInSync(ctx))
+}
+
+// Property: J10
+func TestAServiceGrowsToThreeWithinASecond(t *testing.T) {
+	runSingleNode(t, 0, func(c *testcluster.Cluster) {
+		require.Less(c.T, timeToGrow(c, 1, 3), 700*time.Millisecond)
+
+		c.Kill(0)
+		require.NoError(c.T, writeOn(c, 1))
+	})
+}
+
+func TestManyPartitionsGrowWithinASecond(t *testing.T) {
+	longtest.SkipSlow(t)
+	runSingleNode(t, 0, func(c *testcluster.Cluster) {
+		_, err := c.Node(0).CreateTopic(c.T.Context(), "wide", stele.TopicConfig{Partitions: 299})
+		require.NoError(c.T, err)
+		require.Less(c.T, timeToGrow(c, 1, 3), time.Second)
+	})
+}
+
+// Property: J10
+func TestAFourthNodeVotesWithinASecond(t *testing.T) {
+	testcluster.Run(t, testcluster.Options{}, func(c *testcluster.Cluster) {
+		c.StartAll()
+		require.Less(c.T, timeToGrow(c, 3, 4), time.Second)
+	})
+}
+
+// Either joiner dies at each moment of the growth, which includes the joint changes.
+//
+// Property: J10
+func TestAJoinerThatDiesDuringTheGrowthStopsNoPartition(t *testing.T) {
+	longtest.SkipSlow(t)
+	for step := range 16 {
+		lifetime := time.Duration(260+10*step) * time.Millisecond
+		t.Run(lifetime.String(), func(t *testing.T) {
+			runSingleNode(t, uint64(step), func(c *testcluster.Cluster) {
+				victim := []int{join(c), join(c)}[step%2]
+				c.Sleep(lifetime)
+				c.Kill(victim)
+
+				c.Sleep(time.Second)
+				require.NoError(c.T, writeOn(c, 0))
+				require.NotEqual(c.T, 2, voters(c))
+
+				c.Start(victim)
+				c.Eventually(func() bool { return grown(c, 0, 3) }, "three voters")
+			})
+		})
+	}
+}
+
+// Property: J10
+func TestJoinersThatKeepCrashingGetNoVote(t *testing.T) {
+	longtest.SkipSlow(t)
+	runSingleNode(t, 0, func(c *testcluster.Cluster) {
+		c.Sleep(15 * time.Second) // the leader is no longer new
+
+		joiners := []int{c.Add(), c.Add()}
+		for _, lifetime := range []time.Duration{200, 1500, 1500, 1500, 1500} {
+			for _, i := range joiners {
+				c.Start(i)
+			}
+			c.Sleep(lifetime * time.Millisecond)
+			for _, i := range joiners {
+				c.Kill(i)
+			}
+		}
+
+		c.Sleep(5 * time.Second)
+		require.NoError(c.T, writeOn(c, 0))
+	})
+}
+
+// Property: J10
+func TestASecondNodeHasACopyButNoVoteUntilAThirdJoins(t *testing.T) {
+	longtest.SkipSlow(t)
+	runSingleNode(t, 0, func(c *testcluster.Cluster) {
+		second := join(c)
+		waitInSync(c, second)
+		c.Sleep(3 * time.Minute) // longer than a stuck move lasts
+
+		conf := c.Conf(c.Group(0, "greetings", 0))
+		require.Len(c.T, conf.Voters, 1)
+		require.Len(c.T, conf.Learners, 1)
+		require.Contains(c.T, problemsOf(c), "writes do not wait for it")
+		require.NotContains(c.T, problemsOf(c), "move_stuck")
+
+		// The metadata has two voters, so the producer must get its ID first.
+		ctx, cancel := context.WithTimeout(c.T.Context(), 5*time.Second)
+		defer cancel()
+		producer, err := c.Node(0).NewProducer(stele.ProducerConfig{})
+		require.NoError(c.T, err)
+		_, err = producer.Produce(ctx, "greetings", stele.Record{Value: []byte("together")})
+		require.NoError(c.T, err)
+
+		c.Kill(second)
+		_, err = producer.Produce(ctx, "greetings", stele.Record{Value: []byte("alone")})
+		require.NoError(c.T, err)
+
+		c.Start(second)
+		waitInSync(c, second)
+		require.Less(c.T, timeToGrow(c, 2, 3), time.Second)
+		require.True(c.T, slices.Contains(c.Conf(c.Group(0, "greetings", 0)).Voters, conf.Learners[0]), "the copy was kept")
+		require.Empty(c.T, problemsOf(c))
+	})
+}
+
+func TestATopicThatAsksForTwoReplicasGetsTwoVoters(t *testing.T) {
+	longtest.SkipSlow(t)
+	runSingleNode(t, 0, func(c *testcluster.Cluster) {
+		// A transaction creates a system topic, which cannot be resized.
+		transactor, err := c.Node(0).NewTransactor(c.T.Context(), stele.TransactorConfig{Name: "t"})
+		require.NoError(c.T, err)
+		tx := transactor.Begin()
+		require.NoError(c.T, tx.Produce(c.T.Context(), "greetings", stele.Record{Value: []byte("committed")}))
+		require.NoError(c.T, tx.Commit(c.T.Context()))
+
+		waitInSync(c, join(c))
+		c.Sleep(3 * time.Minute) // new partitions are not listed as problems
+		require.Greater(c.T, strings.Count(problemsOf(c), "partitions_under_replicated"), 1)
+
+		_, err = c.Node(0).SetReplicas(c.T.Context(), "greetings", 2)
+		require.NoError(c.T, err)
+		c.Sleep(5 * time.Second)
+		require.Equal(c.T, 2, voters(c))
+		require.NotContains(c.T, problemsOf(c), "partitions_under_replicated")
+	})
+}
+
+func TestEitherOfTwoNodesCanBeDecommissioned(t *testing.T) {
+	longtest.SkipSlow(t)
+	for leaver := range 2 {
+		runSingleNode(t, 0, func(c *testcluster.Cluster) {
+			waitInSync(c, join(c))
+
+			ctx, cancel := context.WithTimeout(c.T.Context(), time.Minute)
+			defer cancel()
+			d, err := c.Node(1-leaver).Decommission(ctx, c.Member(leaver).Name, stele.DecommissionOptions{Force: true})
+			require.NoError(c.T, err)
+			require.NoError(c.T, d.Wait(ctx))
+
+			c.Kill(leaver)
+			require.NoError(c.T, writeOn(c, 1-leaver))
+			require.Len(c.T, c.ReadAll(ctx, 1-leaver, stele.TopicPartition{Topic: "greetings"}), 2)
+		})
+	}
+}
+
+// The move is canceled as a whole, and the survivor gets a copy without a vote again.
+func TestAJoinerThatNeverReturnsIsGivenUp(t *testing.T) {
+	longtest.SkipSlow(t)
+	runSingleNode(t, 0, func(c *testcluster.Cluster) {
+		second := join(c)
+		third := join(c)
+		require.True(c.T, virtual.Until(time.Second, time.Millisecond, func() bool { return moveOf(c) != nil }))
+		c.Kill(third)
+
+		require.True(c.T, virtual.Until(20*time.Minute, 10*time.Second, func() bool { return moveOf(c) != nil && moveOf(c).Waits }))
+		require.Equal(c.T, 1, voters(c))
+		waitInSync(c, second)
+	})
+}
+
+func TestTheCopyWithoutAVoteCanBeRecovered(t *testing.T) {
+	longtest.SkipSlow(t)
+	runSingleNode(t, 0, func(c *testcluster.Cluster) {
+		second := join(c)
+		waitInSync(c, second)
+		require.NoError(c.T, writeOn(c, 0))
+		c.Sleep(time.Second)
+
+		c.Kill(0)
+		c.Close(second)
+		c.RecoverAlone(second)
+		c.Start(second)
+		require.NoError(c.T, writeOn(c, second))
+		require.Len(c.T, c.ReadAll(c.T.Context(), second, stele.TopicPartition{Topic: "greetings"}), 3)
+	})
+}
+
+// A cluster with members of release 0.13.0 stays at version 11, which has no pairs.
+func TestAnOlderClusterGrowsOneReplicaAtATime(t *testing.T) {
+	longtest.SkipSlow(t)
+	older := func(cfg *stele.Config) { cfg.MaxVersion = 11 }
+	testcluster.Run(t, testcluster.Options{Nodes: 1, Config: older}, func(c *testcluster.Cluster) {
+		startSingleNode(c)
+		timeToGrow(c, 1, 2)
+		require.Less(c.T, timeToGrow(c, 2, 3), time.Second)
+	})
+}
