@@ -97,6 +97,10 @@ func (s *dragonboatSubject) Start(ctx context.Context, dir string, nodes, partit
 			RaftAddress:    addr,
 			ListenAddress:  addrs[i],
 			Expert:         s.expertConfig(),
+			MutualTLS:      s.encrypted(),
+			CAFile:         s.CertFile,
+			CertFile:       s.CertFile,
+			KeyFile:        s.KeyFile,
 		})
 		if err != nil {
 			return err

@@ -72,7 +72,7 @@ func (s *etcdSubject) Start(ctx context.Context, dir string, nodes, partitions i
 
 	s.durable = durable
 	for i := range nodes {
-		s.cluster = append(s.cluster, nodeName(i)+"=http://"+public[i])
+		s.cluster = append(s.cluster, nodeName(i)+"="+s.url(public[i]).String())
 	}
 
 	var starters errgroup.Group
@@ -103,7 +103,7 @@ func (s *etcdSubject) connect(ctx context.Context, addrs []string) (err error) {
 		var client *clientv3.Client
 		if s.inProcess {
 			client = v3client.New(member.Server)
-		} else if client, err = clientv3.New(clientv3.Config{Endpoints: addrs[i : i+1], Logger: zap.NewNop()}); err != nil {
+		} else if client, err = s.dial(addrs[i]); err != nil {
 			return err
 		}
 		s.clients = append(s.clients, client)
@@ -118,15 +118,38 @@ func (s *etcdSubject) config(name, dir, client, peer, public string) *embed.Conf
 	c.Name = name
 	c.Dir = dir
 	c.InitialCluster = strings.Join(s.cluster, ",")
-	c.ListenClientUrls = []url.URL{{Scheme: "http", Host: client}}
-	c.ListenPeerUrls = []url.URL{{Scheme: "http", Host: peer}}
+	c.ListenClientUrls = []url.URL{*s.url(client)}
+	c.ListenPeerUrls = []url.URL{*s.url(peer)}
 	c.AdvertiseClientUrls = c.ListenClientUrls
-	c.AdvertisePeerUrls = []url.URL{{Scheme: "http", Host: public}}
+	c.AdvertisePeerUrls = []url.URL{*s.url(public)}
 	c.QuotaBackendBytes = 32 << 30
 	c.MaxTxnOps = 1024
 	c.UnsafeNoFsync = !s.durable
 	c.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zap.NewNop())
+
+	if s.encrypted() {
+		c.PeerTLSInfo.CertFile = s.CertFile
+		c.PeerTLSInfo.KeyFile = s.KeyFile
+		c.PeerTLSInfo.TrustedCAFile = s.CertFile
+		c.PeerTLSInfo.ClientCertAuth = true
+		c.ClientTLSInfo = c.PeerTLSInfo
+	}
 	return c
+}
+
+func (s *etcdSubject) url(addr string) *url.URL {
+	if s.encrypted() {
+		return &url.URL{Scheme: "https", Host: addr}
+	}
+	return &url.URL{Scheme: "http", Host: addr}
+}
+
+func (s *etcdSubject) dial(addr string) (*clientv3.Client, error) {
+	config, err := s.tlsConfig()
+	if err != nil {
+		return nil, err
+	}
+	return clientv3.New(clientv3.Config{Endpoints: []string{addr}, TLS: config, Logger: zap.NewNop()})
 }
 
 // startEtcd waits until a member is ready. If it returns a member with an error, the caller must close it.

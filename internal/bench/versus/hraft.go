@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -124,11 +125,11 @@ func (s *hraftSubject) startReplica(dir, listen string, member raft.Server, dura
 	if s.inMemory {
 		_, r.transport = raft.NewInmemTransportWithTimeout(member.Address, 2*time.Second)
 	} else {
-		advertise := net.TCPAddrFromAddrPort(netip.MustParseAddrPort(string(member.Address)))
-		r.transport, err = raft.NewTCPTransportWithLogger(listen, advertise, 3, 10*time.Second, logger)
+		streams, err := s.listen(listen, member.Address)
 		if err != nil {
 			return nil, err
 		}
+		r.transport = raft.NewNetworkTransportWithLogger(streams, 3, 10*time.Second, logger)
 	}
 
 	cache, err := raft.NewLogCache(hraftBatch, r.store)
@@ -146,6 +147,37 @@ func (s *hraftSubject) startReplica(dir, listen string, member raft.Server, dura
 	c.SnapshotInterval = 24 * time.Hour
 	r.Raft, err = raft.NewRaft(c, emptyFSM{}, cache, r.store, raft.NewDiscardSnapshotStore(), r.transport)
 	return r, err
+}
+
+// hraftStreams is a raft.StreamLayer over TCP. The library's own has no TLS.
+type hraftStreams struct {
+	net.Listener
+	advertise net.Addr
+	tls       *tls.Config // nil for clear text
+}
+
+func (s *hraftSubject) listen(addr string, advertise raft.ServerAddress) (streams hraftStreams, err error) {
+	streams.advertise = net.TCPAddrFromAddrPort(netip.MustParseAddrPort(string(advertise)))
+	if streams.tls, err = s.tlsConfig(); err != nil {
+		return streams, err
+	}
+
+	if streams.tls != nil {
+		streams.Listener, err = tls.Listen("tcp", addr, streams.tls)
+	} else {
+		streams.Listener, err = net.Listen("tcp", addr)
+	}
+	return streams, err
+}
+
+func (s hraftStreams) Addr() net.Addr { return s.advertise }
+
+func (s hraftStreams) Dial(addr raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
+	dialer := &net.Dialer{Timeout: timeout}
+	if s.tls != nil {
+		return tls.DialWithDialer(dialer, "tcp", string(addr), s.tls)
+	}
+	return dialer.Dial("tcp", string(addr))
 }
 
 func (s *hraftSubject) Refresh(ctx context.Context, p int) error {

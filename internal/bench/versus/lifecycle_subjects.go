@@ -26,6 +26,7 @@ func (s *steleSubject) AddNodes(ctx context.Context, root string, n int) error {
 			Dir:     dir,
 			Listen:  addrs[0],
 			Join:    []string{first.Listen},
+			Secret:  first.Secret,
 		}
 		node, err := stele.Open(ctx, config)
 		if err != nil {
@@ -111,7 +112,7 @@ func (s *etcdSubject) AddNodes(ctx context.Context, root string, n int) error {
 
 		var id uint64
 		err = retry(ctx, time.Minute, func(ctx context.Context) error {
-			added, err := s.clients[0].MemberAddAsLearner(ctx, []string{"http://" + addrs[1]})
+			added, err := s.clients[0].MemberAddAsLearner(ctx, []string{s.url(addrs[1]).String()})
 			if err == nil {
 				id = added.Member.ID
 			}
@@ -122,7 +123,7 @@ func (s *etcdSubject) AddNodes(ctx context.Context, root string, n int) error {
 		}
 
 		name := nodeName(len(s.members))
-		s.cluster = append(s.cluster, name+"=http://"+addrs[1])
+		s.cluster = append(s.cluster, name+"="+s.url(addrs[1]).String())
 		config := s.config(name, dir, addrs[0], addrs[1], addrs[1])
 		config.ClusterState = "existing"
 

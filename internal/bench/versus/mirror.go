@@ -62,6 +62,7 @@ func (s *steleSubject) PrepareMirror(ctx context.Context, dir string) (Mirror, e
 	}
 
 	m := steleMirror{from: s, to: &steleSubject{}}
+	m.to.Encrypt(s.credentials)
 	if err := m.to.Start(ctx, dir, len(s.nodes), len(s.leaders), true); err != nil {
 		return nil, errors.Join(err, m.Close())
 	}

@@ -89,6 +89,7 @@ func (s *natsSubject) Start(ctx context.Context, dir string, nodes, partitions i
 			Advertise: public[i],
 			Routes:    public,
 			Sync:      durable,
+			TLS:       s.credentials,
 		}
 		if err := s.startNode(node); err != nil {
 			return err
@@ -168,9 +169,16 @@ func (s *natsSubject) startNode(node natsNode) error {
 }
 
 func (s *natsSubject) connect(node int, addr string) error {
+	config, err := s.tlsConfig()
+	if err != nil {
+		return err
+	}
+
 	var options []nats.Option
 	if s.inProcess {
 		options = append(options, nats.InProcessServer(s.servers[node]))
+	} else if config != nil {
+		options = append(options, nats.Secure(config))
 	}
 	conn, err := nats.Connect(addr, options...)
 	if err != nil {
@@ -273,6 +281,7 @@ type natsNode struct {
 	Advertise       string   // where other servers reach Cluster
 	Routes          []string // advertised addresses of all servers
 	Sync            bool
+	TLS             credentials
 }
 
 func (n natsNode) start() (*server.Server, error) {
@@ -282,7 +291,13 @@ func (n natsNode) start() (*server.Server, error) {
 		return nil, err
 	}
 
+	config, err := n.TLS.tlsConfig()
+	if err != nil {
+		return nil, err
+	}
+
 	options := &server.Options{
+		TLSConfig:          config,
 		ServerName:         n.Name,
 		Host:               client.Addr().String(),
 		Port:               int(client.Port()),
@@ -298,6 +313,7 @@ func (n natsNode) start() (*server.Server, error) {
 	// A clustered server never becomes ready alone.
 	if len(n.Routes) > 1 {
 		options.Cluster = server.ClusterOpts{Name: "versus", Host: cluster.Addr().String(), Port: int(cluster.Port()), Advertise: n.Advertise}
+		options.Cluster.TLSConfig = config
 		for _, addr := range n.Routes {
 			options.Routes = append(options.Routes, &url.URL{Scheme: "nats-route", Host: addr})
 		}

@@ -6,12 +6,15 @@ import (
 	"time"
 )
 
-// A network implements Delayer with a relay in front of each node. The kernel's netem would need
+// A network implements Encrypter, and Delayer with a relay in front of each node. The kernel's netem would need
 // root and a module, and would also delay the clients of some subjects.
 type network struct {
+	credentials
 	delay  time.Duration
 	relays []net.Listener
 }
+
+func (n *network) Encrypt(c credentials) { n.credentials = c }
 
 func (n *network) SetDelay(oneWay time.Duration) { n.delay = oneWay }
 

@@ -37,6 +37,7 @@ func defaultOptions() options {
 			Nodes:     3,
 			Batch:     1,
 			Durable:   true,
+			Encrypted: true,
 			LoadBytes: 256 * mib,
 			Rate:      10_000,
 			Warmup:    10 * time.Second,
@@ -69,6 +70,7 @@ func (o *options) flags() *flag.FlagSet {
 	f.DurationVar(&c.Warmup, "warmup", c.Warmup, "time before measuring")
 	f.DurationVar(&c.Duration, "duration", c.Duration, "time to measure")
 	f.BoolVar(&c.Durable, "durable", c.Durable, "sync on a quorum before acknowledging")
+	f.BoolVar(&c.Encrypted, "encrypt", c.Encrypted, "give Stele a secret, and the peers mutual TLS")
 	f.IntVar(&c.Batch, "batch", c.Batch, "records per write; per acknowledgement in group and queue modes")
 	f.IntVar(&c.PeerBatch, "peer-batch", c.PeerBatch,
 		"in produce mode, `records` per write of all subjects but Stele, with as many records in flight")

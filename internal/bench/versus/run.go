@@ -58,7 +58,8 @@ type run struct {
 	dir     string
 	subject Subject // nil in the modes that measure the machine
 
-	filled *filledStore // nil until fillKeys has succeeded
+	credentials credentials  // zero until the first start
+	filled      *filledStore // nil until fillKeys has succeeded
 }
 
 func newRun(cell result.Cell, dir string) *run {
@@ -77,6 +78,7 @@ func (r *run) next(cell result.Cell) *run {
 	next := newRun(cell, r.dir)
 	next.Note = r.Note
 	next.subject = r.subject
+	next.credentials = r.credentials
 	next.filled = r.filled
 	return next
 }
@@ -125,7 +127,32 @@ func (r *run) start(ctx context.Context) error {
 		}
 		d.SetDelay(r.Delay)
 	}
+	if err := r.encrypt(); err != nil {
+		return err
+	}
 	return r.subject.Start(ctx, r.dir, r.Nodes, r.Partitions, r.Durable)
+}
+
+// encrypt gives the subject the run's credentials, if the cell asks for that.
+func (r *run) encrypt() (err error) {
+	if !r.Encrypted {
+		return nil
+	}
+
+	subject, ok := r.subject.(Encrypter)
+	if !ok {
+		r.Note += "; not encrypted"
+		return nil
+	}
+
+	// The credentials are made once, so that no timed start pays for them.
+	if !r.credentials.encrypted() {
+		if r.credentials, err = newCredentials(r.dir); err != nil {
+			return err
+		}
+	}
+	subject.Encrypt(r.credentials)
+	return nil
 }
 
 // stop closes the subject, if it is running.

@@ -84,6 +84,7 @@ func (s *steleSubject) Start(ctx context.Context, dir string, nodes, partitions 
 			Dir:            filepath.Join(dir, peer.Name),
 			Listen:         addrs[i],
 			InitialMembers: peers,
+			Secret:         s.Secret,
 		})
 		node, err := stele.Open(ctx, s.configs[i])
 		if err != nil {
@@ -142,7 +143,7 @@ func (s *steleSubject) CallFromClient() { s.remote = true }
 func (s *steleSubject) openCallers(ctx context.Context, addrs []string) (err error) {
 	s.callers = s.nodes
 	if s.remote {
-		s.client, err = stele.Connect(ctx, stele.ClientConfig{Cluster: "versus", Addrs: addrs})
+		s.client, err = stele.Connect(ctx, stele.ClientConfig{Cluster: "versus", Addrs: addrs, Secret: s.Secret})
 		if err != nil {
 			return err
 		}

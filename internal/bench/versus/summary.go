@@ -70,6 +70,9 @@ func printSummary(w io.Writer, results []result.Result) {
 		if !s.Durable {
 			fmt.Fprint(w, " UNSYNCED")
 		}
+		if !s.Encrypted && s.HasSubject() {
+			fmt.Fprint(w, " UNENCRYPTED")
+		}
 		if s.Noisy() {
 			fmt.Fprint(w, " NOISY")
 		}

@@ -108,6 +108,9 @@ func (w *workload) String() string {
 	if w.Delay > 0 {
 		terms = append(terms, fmt.Sprintf("%g ms of delay", float64(w.Delay.Microseconds())/1e3))
 	}
+	if w.Encrypted {
+		terms = append(terms, "encrypted")
+	}
 	if w.Nodes != 3 {
 		terms = append(terms, count(w.Nodes, "node"))
 	}

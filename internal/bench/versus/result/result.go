@@ -27,6 +27,8 @@ type Cell struct {
 	PeerBatch  int           `json:"peer_batch,omitempty"`      // records per write of all subjects but Stele; Inflight counts records
 	DiskLimit  int           `json:"disk_limit_mb_s,omitempty"` // MB/s for all nodes together, or zero
 
+	Encrypted bool `json:"encrypted,omitempty"` // Stele has a secret, and the peers have mutual TLS
+
 	Values   string        `json:"values,omitempty"`   // "json", or empty for random bytes
 	Codec    string        `json:"codec,omitempty"`    // of Stele's producers; empty for none
 	Arrivals int           `json:"arrivals,omitempty"` // independent calls per second, instead of Inflight callers
