@@ -126,9 +126,11 @@ func (h *dataDir) identify(name, cluster string, random func() uint64, unbound f
 		}
 	}
 
-	// An earlier process may have crashed before syncing the directory.
-	if err := fsync.Dir(h.fs, h.dir); err != nil {
-		return fmt.Errorf("storage: sync %s: %w", h.dir, err)
+	// An earlier process may have crashed before syncing the directory. Writing a new identity has synced it.
+	if !h.fresh {
+		if err := fsync.Dir(h.fs, h.dir); err != nil {
+			return fmt.Errorf("storage: sync %s: %w", h.dir, err)
+		}
 	}
 	h.mu.identity = id
 	return nil

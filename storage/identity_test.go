@@ -170,6 +170,25 @@ func TestAForeignDirectoryIsLeftAlone(t *testing.T) {
 	}
 }
 
+// A node's first write waits for each of these syncs. A later Open cannot trust what it reads, and syncs that again.
+func TestTheSyncsOfAnOpen(t *testing.T) {
+	fs := simfs.New(1)
+	syncs := 0
+	fs.SetHook(func(op simfs.Op) error {
+		if op.Kind == simfs.OpSync || op.Kind == simfs.OpSyncDir {
+			syncs++
+		}
+		return nil
+	})
+
+	require.NoError(t, openStore(t, fs).Close())
+	require.Equal(t, 16, syncs, "in a new directory")
+
+	syncs = 0
+	require.NoError(t, openStore(t, fs).Close())
+	require.Equal(t, 10, syncs, "in the same directory again")
+}
+
 func TestADirectoryIsOpenOnce(t *testing.T) {
 	for name, fs := range map[string]storage.FS{"memory": simfs.New(1), "disk": storage.DiskFS()} {
 		cfg := logConfig(fs)

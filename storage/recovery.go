@@ -143,7 +143,8 @@ func openJournal(cfg Config, check *dirCheck, g *growth, leftovers *leftover.Set
 		leftovers: leftovers,
 	}
 	j.mu.referenced = map[ReplicaID]Index{}
-	if err := j.ensure(cfg.Dir, joined); err != nil {
+	created, err := j.ensure(cfg.Dir, joined)
+	if err != nil {
 		return nil, nil, err
 	}
 
@@ -158,7 +159,7 @@ func openJournal(cfg Config, check *dirCheck, g *growth, leftovers *leftover.Set
 		zap.Uint64("generation", r.end.generation), zap.Int64("end", r.end.offset), zap.Int64("proven", r.proven.offset))
 	j.logRepairs(r)
 
-	if err := j.makeDurable(r); err != nil {
+	if err := j.makeDurable(r, created); err != nil {
 		return nil, nil, errors.Join(err, j.close())
 	}
 	if err := j.openSyncedEnd(); err != nil {
@@ -203,18 +204,21 @@ func (j *journal) load(r *recovered) {
 	}
 }
 
-// makeDurable makes the recovered state durable by writing it as a new generation.
-func (j *journal) makeDurable(r *recovered) error {
+// makeDurable makes the recovered state durable by writing it as a new generation. created says that this
+// Open has created the journal, and so has already synced all that it read.
+func (j *journal) makeDurable(r *recovered, created bool) (err error) {
 	j.load(r)
 
-	durable, err := j.proveCopy(r)
-	if err != nil {
-		return err
-	}
+	durable := r.newest
+	if !created {
+		if durable, err = j.proveCopy(r); err != nil {
+			return err
+		}
 
-	// The process that created the newest file may have crashed before this sync.
-	if err := fsync.Dir(j.fs, j.dir); err != nil {
-		return fmt.Errorf("storage: sync %s: %w", j.dir, err)
+		// The process that created the newest file may have crashed before this sync.
+		if err := fsync.Dir(j.fs, j.dir); err != nil {
+			return fmt.Errorf("storage: sync %s: %w", j.dir, err)
+		}
 	}
 
 	// Earlier Opens were interrupted. Free their files, so that a crash loop cannot accumulate them.
@@ -292,30 +296,30 @@ func (j *journal) proveNewest(r *recovered, durable int) error {
 // ensure creates the journal if it is missing. That is legitimate only in an otherwise empty
 // directory that never joined a cluster, because the journal is created atomically before
 // anything is acknowledged.
-func (j *journal) ensure(home string, joined bool) error {
+func (j *journal) ensure(home string, joined bool) (created bool, _ error) {
 	ok, err := exists(j.fs, j.dir)
 	if err != nil {
-		return fmt.Errorf("storage: %s: %w", j.dir, err)
+		return false, fmt.Errorf("storage: %s: %w", j.dir, err)
 	}
 	if ok {
-		return nil
+		return false, nil
 	}
 
 	names, err := j.fs.List(home)
 	if err != nil {
-		return fmt.Errorf("storage: list %s: %w", home, err)
+		return false, fmt.Errorf("storage: list %s: %w", home, err)
 	}
 	for _, n := range names {
 		known := ignoredInDataDir(n) || n == lockFile || n == formatFile || n == identityFile || strings.HasSuffix(n, tempSuffix)
 		if joined || !known {
-			return &DamageError{Path: j.dir, Reason: "is missing"}
+			return false, &DamageError{Path: j.dir, Reason: "is missing"}
 		}
 	}
 
 	if err := j.create(home); err != nil {
-		return fmt.Errorf("storage: create %s: %w", j.dir, err)
+		return false, fmt.Errorf("storage: create %s: %w", j.dir, err)
 	}
-	return nil
+	return true, nil
 }
 
 // create makes a journal of one empty generation.
