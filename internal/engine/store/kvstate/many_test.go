@@ -123,6 +123,22 @@ func TestABatchStopsReadingAtItsLimit(t *testing.T) {
 	})
 }
 
+func TestABatchReadsOnlyTheBlocksOfItsKeys(t *testing.T) {
+	for name, step := range map[string]int{"neighbors": 1, "far apart": 8} {
+		virtual.Test(t, func(t *testing.T) {
+			p, all, reads := onDisk(t, 0)
+
+			var keys []string
+			for i := 0; i < len(all); i += step {
+				keys = append(keys, all[i])
+			}
+
+			require.Len(t, p.getMany(0, keys...).Items, len(keys), name)
+			require.EqualValues(t, len(keys), reads.Load(), name)
+		})
+	}
+}
+
 func TestOnlyABatchThatWaitsForTheDiskIsRefused(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		p, keys, reads := onDisk(t, time.Millisecond)
