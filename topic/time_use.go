@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele/internal/engine/ext"
+	"github.com/stelelog/stele/internal/engine/machine"
 )
 
 // usesTime reports whether something on this node measures a duration that the topics' metadata does not show.
@@ -19,13 +20,4 @@ func (m *Manager) usesTime() bool {
 	})
 }
 
-// hasTimers reports whether a feature's state in a partition may wait for the cluster's time.
-func hasTimers(feature ext.ID) bool {
-	switch feature {
-	case ext.Groups, ext.Transactions, ext.Relay, ext.Mirrors:
-		return false
-	case ext.Compaction, ext.Fanout, ext.MessageIDs: // their durations are in the metadata
-		return false
-	}
-	return true
-}
+func hasTimers(id ext.ID) bool { return machine.KindOf(id).Timers }

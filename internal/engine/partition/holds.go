@@ -3,12 +3,10 @@ package partition
 import (
 	"slices"
 
-	"github.com/stelelog/stele/internal/engine/access/cut"
 	"github.com/stelelog/stele/internal/engine/batch"
 	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/internal/engine/machine"
 	"github.com/stelelog/stele/internal/engine/machine/hold"
-	"github.com/stelelog/stele/internal/engine/machine/mirrorstate"
 	"github.com/stelelog/stele/internal/once"
 	"github.com/stelelog/stele/storage"
 )
@@ -57,7 +55,7 @@ func (s *State) afterHolds(d *Decision) {
 		// A repeated import must not overwrite what the feature has done since.
 		if s.machines[i.Feature] == nil {
 			var m ext.Machine
-			if m, d.Err = machine.Decoder(i.Feature)(i.State); d.Err == nil {
+			if m, d.Err = machine.KindOf(i.Feature).Decode(i.State); d.Err == nil {
 				s.machines[i.Feature] = m
 			}
 		}
@@ -71,7 +69,7 @@ func (s *State) afterHolds(d *Decision) {
 
 // Snapshot returns the end of the partition and the state of some features, as of one
 // entry.
-func (p *Partition) Snapshot(features cut.Set) (out cut.Snapshot, err error) {
+func (p *Partition) Snapshot(features ext.Set) (out ext.Snapshot, err error) {
 	if out.Start, _, err = p.Bounds(); err != nil {
 		return out, err
 	}
@@ -81,9 +79,9 @@ func (p *Partition) Snapshot(features cut.Set) (out cut.Snapshot, err error) {
 		for i, m := range s.machines {
 			id := ext.ID(i)
 			if m != nil {
-				out.Features |= cut.SetOf(id)
+				out.Features |= ext.SetOf(id)
 				if features.Has(id) {
-					out.States[id] = encodeForBackup(m)
+					out.States[id] = export(m)
 				}
 			}
 		}
@@ -96,10 +94,9 @@ func (p *Partition) Snapshot(features cut.Set) (out cut.Snapshot, err error) {
 	return out, err
 }
 
-// encodeForBackup leaves out the reports and the origin of mirrors, which a client of 0.12.0 cannot read, and no backup holds.
-func encodeForBackup(m ext.Machine) []byte {
-	if mirrors, ok := m.(*mirrorstate.State); ok {
-		return mirrors.AppendStreams(nil)
+func export(m ext.Machine) []byte {
+	if exporter, ok := m.(ext.Exporter); ok {
+		return exporter.Export(nil)
 	}
 	return m.Append(nil)
 }

@@ -227,10 +227,10 @@ func readMachines(data []byte) (ms machines, rest []byte, err error) {
 	for range d.UvarintMax(uint64(ext.MaxID)) {
 		id := ext.ID(d.Byte())
 		state := d.Bytes(storage.MaxAux)
-		if id <= last || machine.Decoder(id) == nil || len(state) == 0 {
+		if id <= last || !id.HasMachine() || len(state) == 0 {
 			return ms, nil, fmt.Errorf("%w: feature %d", errCorruptSnapshot, id)
 		}
-		if ms[id], err = machine.Decoder(id)(state); err != nil {
+		if ms[id], err = machine.KindOf(id).Decode(state); err != nil {
 			return ms, nil, fmt.Errorf("%w: %w", errCorruptSnapshot, err)
 		}
 		last = id

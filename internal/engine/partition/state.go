@@ -7,7 +7,6 @@ import (
 	"github.com/stelelog/stele/internal/engine/batch"
 	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/internal/engine/machine"
-	"github.com/stelelog/stele/internal/engine/machine/mirrorstate"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/record"
@@ -209,7 +208,7 @@ func (s *State) Machine(id ext.ID) ext.Machine {
 	if m := s.machines[id]; m != nil {
 		return m
 	}
-	m, _ := machine.Decoder(id)(nil) // no bytes are always valid
+	m, _ := machine.KindOf(id).Decode(nil) // no bytes are always valid
 	return m
 }
 
@@ -246,25 +245,17 @@ func (s *State) applyCommand(b batch.Batch) Decision {
 // admitRelayed records the progress of a batch copied from another partition, or returns why it
 // must not be appended. It accepts any other batch.
 func (s *State) admitRelayed(b batch.Batch, d *Decision) error {
-	if span := b.Clause(batch.ClauseFanout); span != nil {
-		return s.Machine(ext.Fanout).(ext.Admitter).Admit(span) // the initial state admits nothing
-	}
-
-	span := b.Clause(batch.ClauseRelay)
+	id, span := b.Span()
 	if span == nil {
 		return nil
 	}
 
-	if len(span) == mirrorstate.SpanSize {
-		return s.Machine(ext.Mirrors).(*mirrorstate.State).Admit(span, b.Stamp()) // the initial state admits nothing
-	}
-
-	m := s.Machine(ext.Relay)
-	if err := m.(ext.Admitter).Admit(span); err != nil {
+	m := s.Machine(id)
+	if err := m.(ext.Admitter).Admit(span, b.Stamp()); err != nil {
 		return err
 	}
 	d.snapshot = s.machines.count() == 0 // a snapshot tells a restarted leader to load the state
-	s.machines[ext.Relay] = m
+	s.machines[id] = m
 	return nil
 }
 

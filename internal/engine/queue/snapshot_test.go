@@ -19,7 +19,7 @@ func TestTheStateForABackupHasNoRequestIDs(t *testing.T) {
 		f.OK(f.Current().CreateQueue(f.Ctx, "tasks", "q", stele.QueueConfig{}))
 
 		host := f.Current().Internals().Topics.Internals()
-		s, err := cut.Call(f.Ctx, host, home, cut.Request{Op: cut.OpRead, Features: cut.SetOf(ext.Queues)})
+		s, err := cut.Call(f.Ctx, host, home, cut.Request{Op: cut.OpRead, Features: ext.SetOf(ext.Queues)})
 		require.NoError(f, err)
 		require.Equal(f, queuestate.V2.Append(nil), s.States[ext.Queues][:1])
 	})

@@ -38,34 +38,11 @@ type Request struct {
 	Name     string // of the lease
 	From     storage.Offset
 	Pause    time.Duration
-	Features Set // the state machines whose state to return
-}
-
-// A Set is a bit set of features, the state machines that a partition can hold; see package ext.
-type Set uint64
-
-// SetOf returns the set of the given features.
-func SetOf(ids ...ext.ID) (s Set) {
-	for _, id := range ids {
-		s |= 1 << id
-	}
-	return s
-}
-
-// Has reports whether s contains a feature.
-func (s Set) Has(id ext.ID) bool { return s&(1<<id) != 0 }
-
-// A Snapshot is a partition as of one log entry. It reflects everything that was
-// committed before the request.
-type Snapshot struct {
-	Term       storage.Term
-	Start, End storage.Offset
-	Features   Set                   // the state machines that have state
-	States     [ext.MaxID + 1][]byte // encodings of the requested ones, by ID
+	Features ext.Set // the state machines whose state to return
 }
 
 // Call sends a request. The snapshot is zero unless the operation returns one.
-func Call(ctx context.Context, h ext.Host, to ext.Partition, r Request) (Snapshot, error) {
+func Call(ctx context.Context, h ext.Host, to ext.Partition, r Request) (ext.Snapshot, error) {
 	q := ext.Request{To: to, Feature: ext.Holds, Body: r.encode(), Idempotent: true}
 	if r.Op == OpRead && r.Features != 0 { // OpCut ends a pause of the partition, so it must not wait for readers
 		q.Bulk = new(netaddr.Bulk)
@@ -73,7 +50,7 @@ func Call(ctx context.Context, h ext.Host, to ext.Partition, r Request) (Snapsho
 
 	response, err := h.Call(ctx, q)
 	if err != nil {
-		return Snapshot{}, err
+		return ext.Snapshot{}, err
 	}
 	return decodeSnapshot(response)
 }
@@ -82,7 +59,7 @@ func Call(ctx context.Context, h ext.Host, to ext.Partition, r Request) (Snapsho
 type Leader interface {
 	ext.Leader
 	// Snapshot returns the applied state, with the encodings of the given state machines.
-	Snapshot(Set) (Snapshot, error)
+	Snapshot(ext.Set) (ext.Snapshot, error)
 }
 
 // Serve answers a request.
@@ -92,7 +69,7 @@ func Serve(ctx context.Context, l Leader, gate *Gate, request []byte) ([]byte, e
 		return nil, err
 	}
 
-	var s Snapshot
+	var s ext.Snapshot
 	switch r.Op {
 	case OpPause:
 		gate.pause(r.Backup, r.Pause)
@@ -113,7 +90,7 @@ func Serve(ctx context.Context, l Leader, gate *Gate, request []byte) ([]byte, e
 			s, err = l.Snapshot(r.Features)
 		}
 	}
-	return s.encode(), err
+	return encodeSnapshot(&s), err
 }
 
 // updateLease acquires, renews or releases the lease that keeps a backup's records from being

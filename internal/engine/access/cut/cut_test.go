@@ -13,19 +13,19 @@ import (
 )
 
 var (
-	request  = Request{OpCut, 300, "a", 5, time.Second, SetOf(ext.Relay, ext.Fanout)}
-	snapshot = Snapshot{2, 5, 300, SetOf(ext.Queues, ext.Relay), [ext.MaxID + 1][]byte{ext.Relay: {1, 0}}}
+	request  = Request{OpCut, 300, "a", 5, time.Second, ext.SetOf(ext.Relay, ext.Fanout)}
+	snapshot = ext.Snapshot{Term: 2, Start: 5, End: 300, Features: ext.SetOf(ext.Queues, ext.Relay), States: [ext.MaxID + 1][]byte{ext.Relay: {1, 0}}}
 )
 
 func TestGoldenFormats(t *testing.T) {
 	want, err := os.ReadFile("testdata/formats-v1.golden")
 	require.NoError(t, err)
-	require.Equal(t, string(want), fmt.Sprintf("%x\n%x\n", request.encode(), snapshot.encode()), "a changed format needs a new version")
+	require.Equal(t, string(want), fmt.Sprintf("%x\n%x\n", request.encode(), encodeSnapshot(&snapshot)), "a changed format needs a new version")
 }
 
 func FuzzFormats(f *testing.F) {
 	f.Add(request.encode())
-	f.Add(snapshot.encode())
+	f.Add(encodeSnapshot(&snapshot))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		if r, err := decodeRequest(data); err == nil {
 			again, err := decodeRequest(r.encode())
@@ -33,9 +33,9 @@ func FuzzFormats(f *testing.F) {
 			require.Equal(t, r, again)
 		}
 		if s, err := decodeSnapshot(data); err == nil {
-			again, err := decodeSnapshot(s.encode())
+			again, err := decodeSnapshot(encodeSnapshot(&s))
 			require.NoError(t, err)
-			require.Equal(t, s.encode(), again.encode())
+			require.Equal(t, encodeSnapshot(&s), encodeSnapshot(&again))
 		}
 	})
 }

@@ -37,7 +37,7 @@ func decodeRequest(b []byte) (Request, error) {
 		Name:     d.String(hold.MaxName),
 		From:     readOffset(&d),
 		Pause:    time.Duration(d.UvarintMax(uint64(MaxPause.Milliseconds()))) * time.Millisecond,
-		Features: Set(d.Uvarint()),
+		Features: ext.Set(d.Uvarint()),
 	}
 	if r.Op < OpRead || r.Op > OpRelease {
 		d.Failf("operation %d", r.Op)
@@ -45,7 +45,7 @@ func decodeRequest(b []byte) (Request, error) {
 	return r, d.End()
 }
 
-func (s *Snapshot) encode() []byte {
+func encodeSnapshot(s *ext.Snapshot) []byte {
 	b := codec.AppendUvarints([]byte{version}, uint64(s.Term), uint64(s.Start), uint64(s.End), uint64(s.Features))
 	for id, state := range s.States {
 		if len(state) > 0 {
@@ -56,10 +56,10 @@ func (s *Snapshot) encode() []byte {
 }
 
 // decodeSnapshot returns states that borrow from b.
-func decodeSnapshot(b []byte) (Snapshot, error) {
+func decodeSnapshot(b []byte) (ext.Snapshot, error) {
 	d := codec.NewDecoder(b, errMalformed)
 	d.Version(version)
-	s := Snapshot{Term: storage.Term(d.Uvarint()), Start: readOffset(&d), End: readOffset(&d), Features: Set(d.Uvarint())}
+	s := ext.Snapshot{Term: storage.Term(d.Uvarint()), Start: readOffset(&d), End: readOffset(&d), Features: ext.Set(d.Uvarint())}
 	for d.Len() > 0 && !d.Failed() {
 		id := d.UvarintMax(uint64(ext.MaxID))
 		s.States[id] = d.Bytes(ext.MaxState)

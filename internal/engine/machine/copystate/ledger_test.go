@@ -23,7 +23,7 @@ func request(op ledgerOp, from, to storage.Offset) ledgerRequest {
 
 func (s *State) do(r ledgerRequest) error {
 	if r.op == opRedrive {
-		return s.Admit(r.span())
+		return s.Admit(r.span(), 0)
 	}
 	_, err := s.Apply(ext.Entry{}, r.encode())
 	return err
@@ -65,7 +65,7 @@ func TestEachOffsetIsSettledOnce(t *testing.T) {
 func TestOlderClientsWaitUntilTheGapsAreClosed(t *testing.T) {
 	s := newState()
 	offer := func(first, last uint64) error {
-		return s.Admit(Span{letters, Mark{0, first}, Mark{0, last}}.Append(nil))
+		return s.Admit(Span{letters, Mark{0, first}, Mark{0, last}}.Append(nil), 0)
 	}
 	require.NoError(t, offer(1, 1))
 	require.NoError(t, s.do(request(opRedrive, 2, 3)))
@@ -140,7 +140,7 @@ func FuzzLedgers(f *testing.F) {
 			return
 		}
 		_, _ = m.Apply(ext.Entry{}, command)
-		_ = m.(*State).Admit(span)
+		_ = m.(*State).Admit(span, 0)
 		requireRoundTrip(t, m.(*State))
 	})
 }

@@ -200,7 +200,7 @@ func (s *State) Apply(_ ext.Entry, command []byte) (any, error) {
 
 // Admit checks that a batch, given by its encoded stream and positions (Span), is not a duplicate.
 // If it returns nil, the batch must be appended.
-func (s *State) Admit(span []byte) error {
+func (s *State) Admit(span []byte, _ int64) error {
 	d := codec.NewDecoder(span, errMalformed)
 	sp := readSpan(&d)
 	exact := d.Len() > 0 // it settles its own offsets, and not those before

@@ -154,7 +154,7 @@ func (s *State) Position(epoch uint64) (Position, error) {
 
 // Admit checks that a batch copied from the parent continues at the child's position, and advances
 // that position. span is an encoded Span. If Admit returns nil, the batch must be appended.
-func (s *State) Admit(span []byte) error {
+func (s *State) Admit(span []byte, _ int64) error {
 	d := NewDecoder(span)
 	decoded := ReadSpan(d)
 	if err := d.End(); err != nil {

@@ -71,7 +71,7 @@ func TestRandomHistories(t *testing.T) {
 					reports = append(reports, Progress{{Epoch: atParent, Position: at(first)}})
 				}
 			case 3:
-				if span := spans[recent(len(spans))]; child.Admit(span.Append(nil)) == nil {
+				if span := spans[recent(len(spans))]; child.Admit(span.Append(nil), 0) == nil {
 					require.Equal(t, atChild, span.Epoch)
 					require.Equal(t, next[span.Epoch], max(span.From.Offset, anchors[span.Epoch]))
 					next[span.Epoch] = span.To.Offset
@@ -103,7 +103,7 @@ func TestSyncAfterForcedRecovery(t *testing.T) {
 	for _, c := range [][]byte{Sync{1, 1, nil}.Command(), Span{1, at(0), at(5)}.Command(), Sync{2, 0, nil}.Command(), Sync{revision, 1, nil}.Command()} {
 		require.NoError(t, apply(t, &child, e, c))
 	}
-	require.NoError(t, child.Admit(Span{1, at(5), at(6)}.Append(nil)))
+	require.NoError(t, child.Admit(Span{1, at(5), at(6)}.Append(nil), 0))
 }
 
 func samples(t testing.TB) [][]byte {
@@ -139,7 +139,7 @@ func FuzzFormats(f *testing.F) {
 	f.Fuzz(func(t *testing.T, data []byte) {
 		s := State{inbound: 3, open: true}
 		before := s.Append(nil)
-		if apply(t, &s, ext.Entry{}, data) != nil && s.Admit(data) != nil {
+		if apply(t, &s, ext.Entry{}, data) != nil && s.Admit(data, 0) != nil {
 			require.Equal(t, before, s.Append(nil))
 		}
 		if m, err := Decode(data); err == nil && len(data) > 0 {

@@ -9,16 +9,10 @@ import (
 	"github.com/stelelog/stele/topic/auth"
 )
 
-// SourceHeader is the key of the header that has the name of a record's source.
-const SourceHeader = "stele-mirror-source"
-
-// A SourceCheck returns an error unless each record of some encoded batches has exactly one SourceHeader, with a name.
-type SourceCheck func(name string, batches [][]byte) error
-
 var errOtherStream = errors.New("the request is about another stream than the one that has signed it")
 
 // Classify reports to n what a client needs to send a request.
-func Classify(n *permit.Needs, p ext.Partition, request []byte, check SourceCheck) {
+func Classify(n *permit.Needs, p ext.Partition, request []byte) {
 	sender, request, err := unsign(request)
 	if n.Fail(err) {
 		return
@@ -34,12 +28,12 @@ func Classify(n *permit.Needs, p ext.Partition, request []byte, check SourceChec
 	case op == opForget, op == opSetOrigin:
 		n.Topic(auth.Alter, p.Incarnation)
 	default:
-		n.Push(p.Incarnation, sender.Name, func() error { return confine(sender, op, d, check) })
+		n.Push(p.Incarnation, sender.Name, func() error { return confine(sender, op, d) })
 	}
 }
 
 // confine returns an error unless a request concerns only the stream that has signed it. d is after the request's kind.
-func confine(sender Stream, op byte, d *codec.Decoder, check SourceCheck) error {
+func confine(sender Stream, op byte, d *codec.Decoder) error {
 	var concerned []ID
 	var batches [][]byte
 	switch op {
@@ -88,5 +82,5 @@ func confine(sender Stream, op byte, d *codec.Decoder, check SourceCheck) error 
 			return errOtherStream
 		}
 	}
-	return check(sender.Name, batches)
+	return checkSourceHeaders(sender.Name, batches)
 }

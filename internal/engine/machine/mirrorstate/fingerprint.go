@@ -6,6 +6,7 @@ import (
 	"math"
 
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/engine/batch"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/record"
 )
@@ -16,11 +17,8 @@ import (
 //	          version (1) | 13 (last fingerprint) | offset
 //	response  fingerprint
 
-// A Fingerprinter is batch.FingerprintIn, which is in a higher layer.
-type Fingerprinter func(batches []byte, offset storage.Offset, readErr error) (uint64, error)
-
-// A Scanner is batch.ScanFingerprints.
-type Scanner func(batches []byte, visit func(offset storage.Offset, fingerprint uint64, headers []record.Header)) error
+// A scanner has the signature of batch.ScanFingerprints.
+type scanner func(batches []byte, visit func(offset storage.Offset, fingerprint uint64, headers []record.Header)) error
 
 func encodeFingerprint(offset storage.Offset) []byte {
 	return codec.AppendUvarints(begin(opFingerprint), offset)
@@ -30,7 +28,7 @@ func encodeLastFingerprint(before storage.Offset) []byte {
 	return codec.AppendUvarints(begin(opLastFingerprint), before)
 }
 
-// Fingerprint is a Fingerprinter's result for a record of the partition. It needs TakesReports.
+// Fingerprint returns the result of batch.FingerprintIn for a record of the partition. It needs TakesReports.
 func (r Remote) Fingerprint(ctx context.Context, offset storage.Offset) (uint64, error) {
 	return r.askFingerprint(ctx, encodeFingerprint(offset))
 }
@@ -57,7 +55,7 @@ func (s *Server) serveFingerprint(d *codec.Decoder) ([]byte, error) {
 	}
 
 	batches, err := s.leader.Fetch(offset, 1)
-	fingerprint, err := s.fingerprint(batches, offset, err)
+	fingerprint, err := batch.FingerprintIn(batches, offset, err)
 	return binary.AppendUvarint(nil, fingerprint), err
 }
 

@@ -5,6 +5,7 @@ import (
 	"math"
 
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/engine/batch"
 	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
@@ -39,8 +40,8 @@ const (
 	// fullState is the version of a state with reports or an origin.
 	fullState = 2
 
-	// SpanSize is the length by which a mirror's relay clause is recognized.
-	SpanSize = 64
+	// SpanSize is the length of an encoded Span.
+	SpanSize = batch.MirrorSpanSize
 
 	// minStreamSize is the shortest encoding of a stream.
 	minStreamSize = 26
@@ -210,7 +211,7 @@ func Read(data []byte) (*State, error) {
 func (s *State) Append(b []byte) []byte {
 	// Replicas of cluster version 10 must have the same bytes.
 	if len(s.reports) == 0 && s.origin == (Origin{}) {
-		return s.AppendStreams(b)
+		return s.Export(b)
 	}
 
 	streams := s.Streams()
@@ -221,5 +222,5 @@ func (s *State) Append(b []byte) []byte {
 	return s.origin.append(b)
 }
 
-// AppendStreams encodes only the streams, which every release with mirrors can read.
-func (s *State) AppendStreams(b []byte) []byte { return appendStreams(append(b, version), s.Streams()) }
+// Export implements ext.Exporter. It encodes only the streams, because no backup holds the reports and the origin.
+func (s *State) Export(b []byte) []byte { return appendStreams(append(b, version), s.Streams()) }

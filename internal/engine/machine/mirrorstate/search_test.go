@@ -60,7 +60,9 @@ func newSparseLog(t *testing.T, open ...Stream) (*sparseLog, *Server) {
 			l.offsets = append(l.offsets, offset)
 		}
 	}
-	return l, NewServer(ext.Env{}, l, nil, scanOffsets)
+	s := NewServer(ext.Env{}, l)
+	s.scan = scanOffsets
+	return l, s
 }
 
 // mayBeRemoved stands for the error of a search, and is not on the wire.

@@ -6,15 +6,15 @@ import (
 	"sync"
 
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/engine/batch"
 	"github.com/stelelog/stele/internal/engine/ext"
 )
 
 // A Server serves a partition's streams for one term of its leader. It implements ext.Server.
 type Server struct {
-	env         ext.Env
-	leader      ext.Appender
-	fingerprint Fingerprinter
-	scan        Scanner
+	env    ext.Env
+	leader ext.Appender
+	scan   scanner // tests replace it
 
 	mu       sync.Mutex // may be held during a View, but not during a proposal
 	contacts map[ID]contact
@@ -22,14 +22,13 @@ type Server struct {
 }
 
 // NewServer returns a server. It needs Run only if the partition has streams.
-func NewServer(env ext.Env, l ext.Appender, fingerprint Fingerprinter, scan Scanner) *Server {
+func NewServer(env ext.Env, l ext.Appender) *Server {
 	return &Server{
-		env:         env,
-		leader:      l,
-		fingerprint: fingerprint,
-		scan:        scan,
-		contacts:    map[ID]contact{},
-		searches:    map[searchKey]search{},
+		env:      env,
+		leader:   l,
+		scan:     batch.ScanFingerprints,
+		contacts: map[ID]contact{},
+		searches: map[searchKey]search{},
 	}
 }
 
@@ -122,7 +121,7 @@ func view(ctx context.Context, l ext.Leader, d *codec.Decoder, encode func(*Stat
 func (s *Server) serveList(ctx context.Context, d *codec.Decoder) ([]byte, error) {
 	// A client of 0.12.0 can decode only the streams.
 	if whole := d.Len() > 0 && d.Bool(); !whole {
-		return view(ctx, s.leader, d, func(s *State) []byte { return s.AppendStreams(nil) })
+		return view(ctx, s.leader, d, func(s *State) []byte { return s.Export(nil) })
 	}
 
 	if err := d.End(); err != nil {

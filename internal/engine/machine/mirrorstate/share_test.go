@@ -46,7 +46,7 @@ func FuzzSignedRequests(f *testing.F) {
 	f.Fuzz(func(t *testing.T, data []byte) {
 		sender, inner, err := unsign(data)
 		d := newDecoder(inner)
-		if err != nil || confine(sender, d.Byte(), d, func(string, [][]byte) error { return nil }) != nil {
+		if err != nil || confine(sender, d.Byte(), d) != nil {
 			return
 		}
 

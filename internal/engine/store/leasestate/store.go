@@ -46,8 +46,9 @@ type store struct {
 // Kind returns the state machine type of lease sets.
 func Kind() stores.Kind {
 	return stores.Kind{
-		Name:    KindName,
-		Removes: removes,
+		Name:       KindName,
+		Removes:    removes,
+		KeepsAlive: true,
 		Open: func(env stores.Env) (stores.Store, error) {
 			s := &store{env: env, timed: make(chan struct{}, 1), polls: map[subject]*poll{}}
 			s.load(newTable())

@@ -125,6 +125,9 @@ func (s *Service) Handle(t metastore.Topic) (*Handle, error) {
 	log.ConfigureProducers(func(p *producer.Producer) {
 		p.WantOutputsIf(h.wantsOutputs)
 		p.SeparateDenied(kind.Topics)
+		if kind.KeepsAlive {
+			p.ListenForLateResponses()
+		}
 	})
 	s.handles[t.Incarnation] = h
 	return h, nil

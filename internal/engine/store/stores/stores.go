@@ -37,6 +37,8 @@ type Kind struct {
 	Removes func(command []byte) bool
 	// Topics returns the topics that a client must be allowed to write for a command. It may be nil.
 	Topics func(command []byte) []storage.Incarnation
+	// KeepsAlive says that the commands are small, and that something expires unless they arrive in time.
+	KeepsAlive bool
 }
 
 // Env holds what a Store gets from its node.

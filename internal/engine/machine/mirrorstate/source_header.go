@@ -1,18 +1,21 @@
-package topic
+package mirrorstate
 
 import (
 	"fmt"
 
 	"github.com/stelelog/stele/internal/engine/batch"
-	"github.com/stelelog/stele/internal/engine/machine/mirrorstate"
 	"github.com/stelelog/stele/topic/record"
 )
+
+// SourceHeader is the key of the header that has the name of a record's source.
+const SourceHeader = "stele-mirror-source"
 
 // maxCheckedBytes bounds the decompressed records of a request that checkSourceHeaders reads. A sender stops adding records at 32 MiB,
 // and the last one may have 16 MiB.
 const maxCheckedBytes = 64 << 20
 
-// checkSourceHeaders is a mirrorstate.SourceCheck. It decompresses one batch at a time.
+// checkSourceHeaders returns an error unless each record of some encoded batches has exactly one SourceHeader, with the
+// source's name. It decompresses one batch at a time.
 func checkSourceHeaders(source string, batches [][]byte) error {
 	var it batch.Records
 	size := 0
@@ -30,7 +33,7 @@ func checkSourceHeaders(source string, batches [][]byte) error {
 
 		for it.Reset(b); it.Next(); {
 			if !hasOnlySource(it.Record().Headers, source) {
-				return fmt.Errorf("each record must have exactly one header %s, with that name", mirrorstate.SourceHeader)
+				return fmt.Errorf("each record must have exactly one header %s, with that name", SourceHeader)
 			}
 		}
 		if err := it.Err(); err != nil {
@@ -44,7 +47,7 @@ func checkSourceHeaders(source string, batches [][]byte) error {
 func hasOnlySource(headers []record.Header, source string) bool {
 	found := false
 	for _, h := range headers {
-		if h.Key != mirrorstate.SourceHeader {
+		if h.Key != SourceHeader {
 			continue
 		}
 		if found || string(h.Value) != source {

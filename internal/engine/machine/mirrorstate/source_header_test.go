@@ -1,4 +1,4 @@
-package topic
+package mirrorstate
 
 import (
 	"encoding/binary"
@@ -9,14 +9,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/engine/batch"
-	"github.com/stelelog/stele/internal/engine/machine/mirrorstate"
+	"github.com/stelelog/stele/topic/record"
 )
 
 func batchFromShop(valueSize int) []byte {
 	var b batch.Builder
 	b.Reset(time.Time{})
-	b.Append(&Record{Value: make([]byte, valueSize), Headers: []Header{{Key: mirrorstate.SourceHeader, Value: []byte("shop")}}})
-	return b.Build(batch.Info{Codec: CodecZstd})
+	b.Append(&record.Record{Value: make([]byte, valueSize), Headers: []record.Header{{Key: SourceHeader, Value: []byte("shop")}}})
+	return b.Build(batch.Info{Codec: record.CodecZstd})
 }
 
 func TestTheCheckOfSourceHeadersBoundsItsDecompression(t *testing.T) {
@@ -30,7 +30,7 @@ func TestTheCheckOfSourceHeadersRejectsRecordsThatItCannotRead(t *testing.T) {
 	const offRecordsSize = 36
 	binary.LittleEndian.PutUint32(b.Bytes()[offRecordsSize:], uint32(b.RecordsSize()-1))
 	b.Sign()
-	require.ErrorIs(t, checkSourceHeaders("shop", [][]byte{b.Bytes()}), ErrCorruptBatch)
+	require.ErrorIs(t, checkSourceHeaders("shop", [][]byte{b.Bytes()}), record.ErrCorruptBatch)
 }
 
 func BenchmarkCheckSourceHeaders(b *testing.B) {
