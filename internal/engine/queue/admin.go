@@ -92,7 +92,7 @@ func (q *Queue) Backlogs(ctx context.Context) (_ []Backlog, err error) {
 	}
 	all := make([]Backlog, n)
 	return all, unchanged(eachPartition(n, func(p uint32) error {
-		request := newRequest(queuestate.V1, q.partition(p), backlogStatus, queuestate.Op{Kind: kindStatus, Queue: q.id})
+		request := newRequest(queuestate.V1, q.partition(p), arguments{backlog: true}, queuestate.Op{Kind: kindStatus, Queue: q.id})
 		request.Idempotent = true
 		response, err := q.service.host.Call(ctx, request)
 		if err != nil {
@@ -103,7 +103,7 @@ func (q *Queue) Backlogs(ctx context.Context) (_ []Backlog, err error) {
 	}))
 }
 
-// decodeBacklog decodes a response to kindStatus with backlogStatus, in format V1.
+// decodeBacklog decodes a response to kindStatus with arguments.backlog, in format V1.
 func decodeBacklog(response []byte) (Backlog, error) {
 	d := newDecoder(response)
 	b := Backlog{Depth: readStatus(d, queuestate.V1).Depth}

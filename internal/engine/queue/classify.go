@@ -89,7 +89,7 @@ func (s *Service) need(ctx context.Context, n *permit.Needs, op auth.Operation, 
 		Epoch:    id.Epoch,
 		Sequence: id.Sequence,
 	}, func() (string, error) {
-		request := newRequest(queuestate.V2, p, 0, queuestate.Op{Kind: kindStatus, Queue: id})
+		request := newRequest(queuestate.V2, p, arguments{}, queuestate.Op{Kind: kindStatus, Queue: id})
 		request.Once = true // the client retries
 		response, err := s.host.Call(ctx, request)
 		if err != nil {

@@ -68,7 +68,7 @@ func (r *pageReader) startPreview(ctx context.Context, p uint32) {
 func (r *pageReader) request(ctx context.Context, at jobCursor, size queuestate.Millis) (jobPage, error) {
 	q := r.queue
 	from := queuestate.Item{Offset: at.Offset, Lease: queuestate.Token{Sequence: uint64(at.Due)}}
-	request := newRequest(queuestate.V2, q.partition(at.partition), r.stage, queuestate.Op{
+	request := newRequest(queuestate.V2, q.partition(at.partition), arguments{stage: r.stage}, queuestate.Op{
 		Kind:  kindJobs,
 		Queue: q.id,
 		Wait:  size,

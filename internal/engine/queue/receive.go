@@ -278,14 +278,14 @@ func (q *Queue) watch(p uint32, known source) {
 		_ = clock.Sleep(env.Life, turnTime, known.leasing)
 	}
 
-	origin := 0
+	var origin arguments
 	polling := quiet.LongPoll(env.Life)
 	wait := pollTime
 	switch {
 	case q.service.leads(q.partition(p)):
-		origin = localWatch
+		origin.local = true
 	case env.Quiet.Depth() == quiet.Light && known.err == nil: // after a failure, the poll may go to any replica
-		origin = heldWatch
+		origin.held = true
 		polling = quiet.Hold(env.Life)
 		wait = quiet.HoldFor
 	}
@@ -296,7 +296,7 @@ func (q *Queue) watch(p uint32, known source) {
 	response, err := q.service.host.Call(polling, request)
 	r := report{watch: true, available: int(newDecoder(response).UvarintMax(queuestate.MaxUnsettled)), err: err}
 	if known.doubted && r.available > 0 {
-		request = newRequest(usualFormat, q.partition(p), 0, queuestate.Op{Kind: queuestate.Ack, Queue: q.id})
+		request = newRequest(usualFormat, q.partition(p), arguments{}, queuestate.Op{Kind: queuestate.Ack, Queue: q.id})
 		request.Once = true
 		// It must wait for the link as a lease would. Otherwise a worker would drop a lease that is merely queued.
 		request.Bulk = &netaddr.Bulk{Flow: &q.deliveries}

@@ -85,7 +85,7 @@ func (s *Service) newestFormat() queuestate.Format {
 }
 
 func (s *server) Handle(ctx context.Context, body []byte) (response []byte, err error) {
-	format, limit, op, err := decodeRequest(body)
+	format, args, op, err := decodeRequest(body)
 	if err != nil {
 		return nil, err
 	}
@@ -103,16 +103,16 @@ func (s *server) Handle(ctx context.Context, body []byte) (response []byte, err 
 
 	switch op.Kind {
 	case kindWatch:
-		return s.watch(ctx, op.Queue, limit)
+		return s.watch(ctx, op.Queue, args)
 	case kindStatus:
-		if limit != staleStatus {
+		if !args.stale {
 			if err := s.leader.Barrier(ctx); err != nil {
 				return nil, err
 			}
 		}
-		return s.status(ctx, format, op.Queue, limit == backlogStatus)
+		return s.status(ctx, format, op.Queue, args.backlog)
 	case kindJobs:
-		return s.listJobs(ctx, queuestate.Stage(limit), op)
+		return s.listJobs(ctx, queuestate.Stage(args.stage), op)
 	case queuestate.Cancel:
 		if response, err = s.cancel(ctx, op); err != nil {
 			return nil, err
@@ -121,7 +121,7 @@ func (s *server) Handle(ctx context.Context, body []byte) (response []byte, err 
 	case queuestate.Retry:
 		return s.retry(ctx, op)
 	case queuestate.Update:
-		return s.update(ctx, &request{format: format, limit: limit, op: op})
+		return s.update(ctx, &request{format: format, limit: args.limit, op: op})
 	case kindLetters:
 		return s.serveLetters(ctx, op.Queue)
 	case kindRecheck:
@@ -138,12 +138,12 @@ func (s *server) Handle(ctx context.Context, body []byte) (response []byte, err 
 		return nil, s.storeCatalog(ctx, &request{format: format, op: op})
 	case queuestate.Lease, queuestate.Ack:
 		// Each job ahead follows one within the limit, and all must fit in one operation.
-		ahead := int(min(op.Wait, queuestate.Millis(min(limit, queuestate.MaxUnsettled-limit))))
+		ahead := int(min(op.Wait, queuestate.Millis(min(args.limit, queuestate.MaxUnsettled-args.limit))))
 		op.Wait = 0
-		return s.answer(ctx, &request{format: format, limit: limit, ahead: ahead, op: op})
+		return s.answer(ctx, &request{format: format, limit: args.limit, ahead: ahead, op: op})
 	}
 
-	return s.answer(ctx, &request{format: format, limit: limit, op: op})
+	return s.answer(ctx, &request{format: format, limit: args.limit, op: op})
 }
 
 func (s *server) view(f func(*queuestate.State)) {

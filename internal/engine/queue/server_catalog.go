@@ -80,7 +80,7 @@ func (s *server) sendCatalog(ctx context.Context, p uint32) bool {
 		op.Token = s.revisionOf(st)
 		op.Definitions = st.Catalog(int(p))
 	})
-	request := newRequest(s.commandFormat(), ext.Partition{Incarnation: s.leader.Partition().Incarnation, Index: p}, 0, op)
+	request := newRequest(s.commandFormat(), ext.Partition{Incarnation: s.leader.Partition().Incarnation, Index: p}, arguments{}, op)
 	request.Once = true
 	ctx, cancel := clock.CancelAfter(ctx, patience) // the other partitions wait for this round
 	defer cancel()

@@ -214,22 +214,21 @@ func (s *server) endPolls(queues []*queuestate.Queue, end storage.Offset) (waiti
 	return len(w.byQueue) > 0, nextRound
 }
 
-// watch waits for records, and returns how many are available. origin is localWatch, heldWatch or 0.
-func (s *server) watch(ctx context.Context, id queuestate.Token, origin int) ([]byte, error) {
+// watch waits for records, and returns how many are available.
+func (s *server) watch(ctx context.Context, id queuestate.Token, origin arguments) ([]byte, error) {
 	wait := pollTime
-	if origin == heldWatch {
+	if origin.held {
 		wait = quiet.HoldFor
 	}
 	ctx, cancel := clock.CancelAfter(ctx, wait)
 	defer cancel()
 
-	local := origin == localWatch
-	for told := local; ; told = true {
+	for told := origin.local; ; told = true {
 		n, err := s.available(id)
 		if (n > 0 && told) || err != nil || ctx.Err() != nil || !s.leader.Serving() {
 			return codec.AppendUvarints(nil, uint64(n)), err
 		}
-		s.watchers.wait(ctx, id, local)
+		s.watchers.wait(ctx, id, origin.local)
 	}
 }
 

@@ -151,7 +151,7 @@ func (q *Queue) settleIn(ctx context.Context, p uint32, op queuestate.Op, first 
 	}
 	// An Ack is sent on its own only if the shared request had no effect and may be retried.
 	if op.Kind != queuestate.Ack || (r.err != nil && !unknown(r.err) && !refused(r.err)) {
-		r.verdicts, r.err = q.service.host.Call(ctx, newRequest(usualFormat, q.partition(p), 0, op))
+		r.verdicts, r.err = q.service.host.Call(ctx, newRequest(usualFormat, q.partition(p), arguments{}, op))
 	}
 
 	// After a lost response, no later error proves that nothing was settled.

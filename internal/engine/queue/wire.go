@@ -14,7 +14,7 @@ import (
 
 // Requests and receipts have these formats:
 //
-//	request   format (byte), max messages, op
+//	request   format (byte), one number for its arguments, op
 //	receipt   version (byte: 1), incarnation (16 bytes), partition, offset, lease token
 //	record    see package flat
 //
@@ -23,7 +23,7 @@ import (
 //	Lease       records still available, lease token, [offset, attempt, record] |
 //	            visibility, retry delay, max retry delay, timeout; in V4, also one
 //	            queuestate.Caution (byte) for each record
-//	Ack         one verdict byte per item; then, unless max messages is 0, the
+//	Ack         one verdict byte per item; then, unless the limit is 0, the
 //	            response of a Lease that was committed with it
 //	Create      id token
 //	Retry, RetryAll  the number of jobs
@@ -36,7 +36,7 @@ import (
 //	others      one verdict byte per item
 //
 // The wait of a Lease or an Ack is the number of workers that ask for a job ahead. The response can have that
-// many records beyond max messages. Releases up to 0.12.0 ignore the wait. In V4, such a request comes from
+// many records beyond the limit. In V4, such a request comes from
 // workers that follow the cautions.
 
 // These kinds are answered without a command.
@@ -46,7 +46,7 @@ const (
 	kindStatus queuestate.Kind = 130
 	kindSynced queuestate.Kind = 131 // wait until every partition has the catalog
 	kindCover  queuestate.Kind = 132 // like kindSynced, including partitions that were just added
-	kindJobs   queuestate.Kind = 133 // max messages is a queuestate.Stage
+	kindJobs   queuestate.Kind = 133
 	// kindRecheck asks whether records with the verdict Gone are settled, for the state alone cannot
 	// tell those from the ones on disk.
 	kindRecheck queuestate.Kind = 134
@@ -54,40 +54,65 @@ const (
 	kindLetters queuestate.Kind = 135
 )
 
-// staleStatus, as the max messages of kindStatus, lets the leader answer without confirming its leadership,
-// which would wake the replicas. Releases up to 0.4.0 ignore it.
-const staleStatus = 1
+// arguments are what a request has besides its op. It uses at most one, so they share one number on the wire.
+type arguments struct {
+	limit int // the most messages that a Lease or an Ack returns
 
-// backlogStatus, as the max messages of kindStatus, asks for the queue's oldest offset after the other
-// fields. Releases up to 0.4.0 ignore it.
-const backlogStatus = 2
+	stage int // the queuestate.Stage that kindJobs lists
+	// local says that kindWatch comes from the leader's own node.
+	local bool
+	// held makes kindWatch wait for quiet.HoldFor instead of pollTime. Releases up to 0.13.0 ignore it.
+	held bool
+	// stale lets the leader answer kindStatus without confirming its leadership, which would wake the replicas.
+	stale bool
+	// backlog makes kindStatus add the queue's oldest offset after the other fields.
+	backlog bool
+}
 
-// localWatch, as the max messages of kindWatch, says that it comes from the leader's own node. Releases up
-// to 0.5.0 ignore it.
-const localWatch = 1
+func (a arguments) encode() uint64 {
+	switch {
+	case a.local, a.stale:
+		return 1
+	case a.held, a.backlog:
+		return 2
+	}
+	return uint64(max(a.limit, a.stage))
+}
 
-// heldWatch, as the max messages of kindWatch, asks the leader to wait for quiet.HoldFor instead of pollTime. Releases
-// up to 0.13.0 ignore it.
-const heldWatch = 2
+func decodeArguments(kind queuestate.Kind, n int) arguments {
+	switch {
+	case kind == kindJobs:
+		return arguments{stage: n}
+	case kind == kindWatch && n == 1:
+		return arguments{local: true}
+	case kind == kindWatch && n == 2:
+		return arguments{held: true}
+	case kind == kindStatus && n == 1:
+		return arguments{stale: true}
+	case kind == kindStatus && n == 2:
+		return arguments{backlog: true}
+	}
+	return arguments{limit: n}
+}
 
-// previewPage, as the wait of kindJobs, asks for at most previewBytes of records. Releases up to 0.12.0 ignore it.
+// previewPage, as the wait of kindJobs, asks for at most previewBytes of records.
 const previewPage = 1
 
-func newRequest(f queuestate.Format, to ext.Partition, limit int, op queuestate.Op) ext.Request {
+func newRequest(f queuestate.Format, to ext.Partition, a arguments, op queuestate.Op) ext.Request {
 	f = max(f, op.Kind.Format())
 	return ext.Request{
 		To:      to,
 		Feature: ext.Queues,
-		Body:    op.Append(codec.AppendUvarints(f.Append(nil), uint64(limit)), f),
+		Body:    op.Append(codec.AppendUvarints(f.Append(nil), a.encode()), f),
 	}
 }
 
-func decodeRequest(b []byte) (f queuestate.Format, limit int, op queuestate.Op, err error) {
+func decodeRequest(b []byte) (queuestate.Format, arguments, queuestate.Op, error) {
 	d := newDecoder(b)
-	f = queuestate.ReadFormat(d)
-	limit = int(d.UvarintMax(queuestate.MaxUnsettled))
-	op = queuestate.ReadOp(d, f)
-	return f, limit, op, d.End()
+	f := queuestate.ReadFormat(d)
+	n := int(d.UvarintMax(queuestate.MaxUnsettled))
+	op := queuestate.ReadOp(d, f)
+	return f, decodeArguments(op.Kind, n), op, d.End()
 }
 
 func (t timing) append(b []byte, f queuestate.Format) []byte {
@@ -183,7 +208,7 @@ type partitionStatus struct {
 	definition *queuestate.Definition // nil in V1
 }
 
-// readStatus reads a response to kindStatus, up to the offset that backlogStatus adds.
+// readStatus reads a response to kindStatus, up to the offset that arguments.backlog adds.
 func readStatus(d *codec.Decoder, f queuestate.Format) (s partitionStatus) {
 	for _, count := range []*int64{&s.Depth, &s.Leased, &s.Delayed, &s.Failed, &s.Acked, &s.DeadLettered, &s.Removed} {
 		*count = int64(d.Uvarint())

@@ -24,10 +24,10 @@ func samples(f queuestate.Format) [][]byte {
 	record := flat.Append(nil, &topic.Record{Value: []byte("v"), Headers: []topic.Header{{Key: "h"}}, Timestamp: time.UnixMilli(5)})
 	receipt, _ := Receipt(job.NewReceipt(p, items[0])).MarshalText()
 	return [][]byte{
-		newRequest(f, p, 7, queuestate.Op{Kind: queuestate.Nack, Queue: token, Wait: 50, Cause: "why", Items: items}).Body,
+		newRequest(f, p, arguments{limit: 7}, queuestate.Op{Kind: queuestate.Nack, Queue: token, Wait: 50, Cause: "why", Items: items}).Body,
 		timing{1, 2, 3, 4}.append(appendMessages(nil, 4, items, [][]byte{record}, queuestate.OpResult{Token: token, Attempts: []uint32{3}}), f),
 		receipt,
-		newRequest(f, p, 1, queuestate.Op{Kind: queuestate.Ack, Queue: token, Items: items}).Body,
+		newRequest(f, p, arguments{limit: 1}, queuestate.Op{Kind: queuestate.Ack, Queue: token, Items: items}).Body,
 		appendMessages([]byte{queuestate.Gone}, 4, items, [][]byte{record}, queuestate.OpResult{Token: token, Attempts: []uint32{3}}),
 	}
 }
@@ -49,8 +49,8 @@ func FuzzWire(f *testing.F) {
 		f.Add(b)
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
-		if format, limit, op, err := decodeRequest(b); err == nil {
-			require.Equal(t, b, newRequest(format, ext.Partition{}, limit, op).Body)
+		if format, args, op, err := decodeRequest(b); err == nil {
+			require.Equal(t, b, newRequest(format, ext.Partition{}, args, op).Body)
 		}
 		for acks := range 3 {
 			_, _ = decodeReply(queuestate.V1, ext.Partition{}, b, acks, 1)

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -16,38 +15,23 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-const (
-	// minReadWindow is how many bytes may always be in flight from one peer.
-	minReadWindow = 256 << 10
-	// maxWidening is the most bytes that one response raises the bound to, because a token bucket is fast at first.
-	maxWidening = 2 << 20
-	// minFetch is the size below which FetchBytes does not lower a fetch. It is that of a usual one.
-	minFetch = 1 << 20
-	// readQueueDelay is about how long bulk responses may delay the others.
-	readQueueDelay = 250 * time.Millisecond
-	// overtakenAfter is how much later than a read a call must be sent for its response to show that the read's
-	// response is not queued. It leaves the peer time to serve the read.
-	overtakenAfter = 100 * time.Millisecond
-)
+// overtakenAfter is how much later than a read a call must be sent for its response to show that the read's
+// response is not queued. It leaves the peer time to serve the read.
+const overtakenAfter = 100 * time.Millisecond
 
 // A readWindow bounds the bulk responses in flight from one peer. Only a host's own transport needs it, because
 // that may deliver all responses in order. A few readers on a thin link would then delay the renewals of leases
 // until they expire.
 //
-// The bound is what the peer has delivered in the last two round trips plus readQueueDelay. While the link has capacity
-// to spare, it therefore grows with each response. One read of any size always fits, and the others wait in order.
+// A linkEstimate gives the bound. One read of any size always fits, and the others wait in order.
 type readWindow struct {
 	probeDue atomic.Bool // see probeSoon
 
-	mu        sync.Mutex
-	waiting   list.List // of *read
-	flights   list.List // of *read, the oldest first
-	bytes     int       // of flights
-	delivered float64   // the bytes of the responses until updated, of which the older ones count less
-	updated   time.Time
-	roundTrip time.Duration // of the fastest probe
-	thin      bool          // the last abandoned reads have delayed the probe that overtook them
-	fetch     int           // see FetchBytes
+	mu      sync.Mutex
+	waiting list.List // of *read
+	flights list.List // of *read, the oldest first
+	bytes   int       // of flights
+	link    linkEstimate
 }
 
 // A read is a call's place in a readWindow.
@@ -107,24 +91,17 @@ func (n *Network) FetchBytes(to raftlog.NodeID, bytes int) int {
 	w := n.windowOf(to)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return min(bytes, max(w.fetch, minFetch))
+	return min(bytes, max(w.link.fetch, minFetch))
 }
 
 // noteSpeed judges the link's rate by the response to a read, which has just arrived. deadline is that of a read
 // that is usually small, or else zero.
 func (w *readWindow) noteSpeed(r *read, bytes int, deadline time.Time) {
 	w.change(func(now time.Time) {
-		onLink := max(now.Sub(r.sent)-w.roundTrip, time.Millisecond)
-		carried := float64(bytes) * readQueueDelay.Seconds() / onLink.Seconds()
-
-		// The time of a small response says little. Fetches at most double, because a token bucket is fast at first.
-		if bytes >= minFetch/2 {
-			w.fetch = int(min(carried, 2*float64(bytes)))
-		}
-
-		// A caller with a near deadline cannot wait for the bound to double a few times, so it gets four doublings at once.
-		if !deadline.IsZero() && deadline.Sub(now) < 4*w.roundTrip+readQueueDelay && !w.thin {
-			w.delivered = max(w.delivered, min(carried, 16*float64(bytes), maxWidening)-float64(r.bytes)) // complete adds r.bytes
+		took := now.Sub(r.sent)
+		w.link.resizeFetch(bytes, took)
+		if !deadline.IsZero() && w.link.isNear(deadline.Sub(now)) {
+			w.link.widen(bytes, took, r.bytes)
 		}
 	})
 }
@@ -177,7 +154,7 @@ func (w *readWindow) enter(ctx context.Context, flow *netaddr.Flow) (*read, erro
 // complete ends a read that was answered.
 func (w *readWindow) complete(r *read) {
 	w.change(func(time.Time) {
-		w.delivered += float64(r.bytes)
+		w.link.delivered += float64(r.bytes)
 		w.removeLocked(r)
 		w.dropOvertakenLocked(r.sent, true)
 	})
@@ -206,12 +183,12 @@ func (w *readWindow) fail(r *read, err error) {
 func (w *readWindow) noteProbe(sent time.Time, answered bool) {
 	w.change(func(now time.Time) {
 		took := max(now.Sub(sent), 1)
-		if answered && (w.roundTrip == 0 || took < w.roundTrip) {
-			w.roundTrip = took
+		if answered {
+			w.link.noteRoundTrip(took)
 		}
 
 		if oldest := w.flights.Front(); oldest != nil && oldest.Value.(*read).abandoned {
-			w.thin = took > w.roundTrip+readQueueDelay/4
+			w.link.thin = w.link.wasQueued(took)
 		}
 		w.dropOvertakenLocked(sent, answered)
 	})
@@ -254,14 +231,13 @@ func (w *readWindow) change(f func(now time.Time)) {
 	defer w.mu.Unlock()
 
 	now := time.Now()
-	w.delivered *= math.Exp(-now.Sub(w.updated).Seconds() / (2*w.roundTrip + readQueueDelay).Seconds())
-	w.updated = now
+	w.link.age(now)
 	f(now)
 
 	for w.waiting.Len() > 0 {
 		r := w.waiting.Front().Value.(*read)
 		r.bytes = r.flow.Expected()
-		if w.bytes > 0 && w.bytes+r.bytes > minReadWindow+int(w.delivered) {
+		if w.bytes > 0 && w.bytes+r.bytes > w.link.bound() {
 			return
 		}
 
