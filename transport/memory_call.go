@@ -4,13 +4,11 @@ import (
 	"context"
 	"fmt"
 	"time"
-
-	"github.com/stelelog/stele/internal/netaddr"
 )
 
 // Call implements Transport.
 func (m *Memory) Call(ctx context.Context, to, method string, req []byte) ([]byte, error) {
-	netaddr.SeparateBulk(ctx) // no call waits for another here
+	NeedsOf(ctx).SeparatesBulk() // no call waits for another here
 	if err := checkRequest(method, req, DefaultMaxFrame); err != nil {
 		return nil, callError(ErrUnreachable, to, method, err)
 	}

@@ -13,9 +13,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/internal/quiet"
-	"github.com/stelelog/stele/internal/slowpath"
 )
 
 // TCP is a Transport over TCP, or over the connections of a custom Dialer and Listener. Each
@@ -305,7 +303,8 @@ func (t *TCP) Send(to string, class Class, frame []byte) {
 
 // Call implements Transport.
 func (t *TCP) Call(ctx context.Context, to, method string, req []byte) ([]byte, error) {
-	bulk := netaddr.SeparateBulk(ctx)
+	needs := NeedsOf(ctx)
+	needs.SeparatesBulk()
 	fail := func(kind, cause error) ([]byte, error) { return nil, callError(kind, to, method, cause) }
 	if err := checkRequest(method, req, t.cfg.MaxFrame); err != nil {
 		return fail(ErrUnreachable, err)
@@ -318,7 +317,7 @@ func (t *TCP) Call(ctx context.Context, to, method string, req []byte) ([]byte, 
 	}
 
 	t.stats.calls.Add(1)
-	return t.callVia(ctx, to, method, req, bulk)
+	return t.callVia(ctx, to, method, req, needs)
 }
 
 // call sends a request over the link and waits for its response.
@@ -327,7 +326,7 @@ func (l *link) call(ctx context.Context, method string, req []byte) ([]byte, err
 	fail := func(kind, cause error) ([]byte, error) { return nil, callError(kind, l.addr, method, cause) }
 
 	if l.up.Load() {
-		slowpath.NoteRoundTrip(ctx, time.Duration(l.roundTrip.Load()))
+		NeedsOf(ctx).NoteRoundTrip(time.Duration(l.roundTrip.Load()))
 	}
 
 	c := l.begin(ctx, len(req))

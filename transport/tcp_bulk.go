@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"time"
-
-	"github.com/stelelog/stele/internal/netaddr"
 )
 
 // The responses on a connection arrive in order, so on a thin link a few fetches would delay every other call by
@@ -13,13 +11,13 @@ import (
 // connections for calls, and needs no support for this.
 
 // callVia makes a call on the link that suits it.
-func (t *TCP) callVia(ctx context.Context, to, method string, req []byte, bulk *netaddr.Bulk) ([]byte, error) {
-	if netaddr.WantsRedial(ctx) {
-		return t.callAfresh(ctx, linkTo{addr: to, lane: laneCalls, spare: true, anyName: netaddr.AllowsAnyName(ctx)}, method, req)
+func (t *TCP) callVia(ctx context.Context, to, method string, req []byte, needs Needs) ([]byte, error) {
+	if needs.Redial {
+		return t.callAfresh(ctx, linkTo{addr: to, lane: laneCalls, spare: true, anyName: needs.AnyName}, method, req)
 	}
 
 	first := t.link(linkTo{addr: to, lane: laneCalls})
-	if bulk == nil {
+	if !needs.Bulk {
 		return first.call(ctx, method, req)
 	}
 
@@ -29,7 +27,7 @@ func (t *TCP) callVia(ctx context.Context, to, method string, req []byte, bulk *
 	case second.refused.Load():
 		second.open() // for later calls
 		return first.call(ctx, method, req)
-	case bulk.UsuallySmall && second.open():
+	case needs.UsuallySmall && second.open():
 		// The calls that follow this one do wait for the handshake, since a burst must stay off the first connection.
 		return first.call(ctx, method, req)
 	case !second.awaitConnection(ctx):

@@ -159,7 +159,7 @@ func (t *TCP) reportSharedQueue(addr string, rate int) {
 	answered := t.latestAnswered()
 	for _, c := range others {
 		if c.large && c.began.After(answered) && time.Since(c.began) >= sharedQueueAfter {
-			netaddr.NoteProgress(c.ctx, netaddr.Progress{BytesPerSecond: rate, Large: true})
+			NeedsOf(c.ctx).NoteProgress(rate)
 		}
 	}
 }

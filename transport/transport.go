@@ -152,7 +152,7 @@ type Transport interface {
 	// Call sends a request and waits for the response. The peer executes it at most once. The
 	// deadline of ctx is propagated to the handler; if there is none, DefaultCallTimeout
 	// applies. The handler's deadline may be rounded by up to a second. Call returns when ctx ends,
-	// even if the handler does not, and slow calls do not delay others.
+	// even if the handler does not, and slow calls do not delay others. [NeedsOf] tells more about the call.
 	//
 	// A request is not sent if ctx has already ended, or if it is over the size limit, which gives a
 	// *TooLargeError with both sizes. A request that may have arrived is never sent again.

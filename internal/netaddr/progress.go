@@ -9,7 +9,7 @@ import (
 
 // A link on which bytes still move is slow, not broken, and a call that is sent again would only make it slower. Only
 // the transport can tell whether bytes move, so it reports that through the contexts of the calls that wait for them.
-// A host's own transport reports nothing, unless it wraps the library's.
+// A host's own transport may report nothing; see transport.Needs.
 
 // Progress reports that a call waits for a frame which takes long to cross its link, and that more of the frame has
 // arrived. The frame is the call's request or response, or is ahead of them.

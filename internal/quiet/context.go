@@ -1,11 +1,13 @@
 package quiet
 
-import "context"
+import (
+	"context"
+
+	"github.com/stelelog/stele/internal/netaddr"
+)
 
 type (
 	wantedKey     struct{}
-	longPollKey   struct{}
-	heldKey       struct{}
 	connectionKey struct{}
 )
 
@@ -17,19 +19,13 @@ func IsWanted(ctx context.Context) bool { return ctx.Value(wantedKey{}) != nil }
 
 // LongPoll marks a call that is meant to wait, and so is no reason to wake the client.
 func LongPoll(ctx context.Context) context.Context {
-	return context.WithValue(ctx, longPollKey{}, true)
+	return netaddr.Mark(ctx, func(m *netaddr.Marks) { m.LongPoll = true })
 }
-
-// IsLongPoll reports whether ctx derives from a result of LongPoll.
-func IsLongPoll(ctx context.Context) bool { return ctx.Value(longPollKey{}) != nil }
 
 // Hold marks a long poll that the member may keep for HoldFor. Use it only while the client's depth is Light.
 func Hold(ctx context.Context) context.Context {
-	return context.WithValue(LongPoll(ctx), heldKey{}, true)
+	return netaddr.Mark(LongPoll(ctx), func(m *netaddr.Marks) { m.Held = true })
 }
-
-// IsHeld reports whether ctx derives from a result of Hold.
-func IsHeld(ctx context.Context) bool { return ctx.Value(heldKey{}) != nil }
 
 // A Connection is the member's end of a client's connection.
 type Connection interface {

@@ -4,23 +4,17 @@ import (
 	"context"
 	"sync/atomic"
 	"time"
+
+	"github.com/stelelog/stele/internal/netaddr"
 )
 
 // fit returns a timeout of at least d that leaves a request time for two round trips.
 func fit(d, roundTrip time.Duration) time.Duration { return max(d, min(2*roundTrip, MaxStep)) }
 
-type observerKey struct{}
-
+// observe has f called with the round trip of the connection that each call is about to use. A transport reports none
+// for an address without a connection, and a host's own transport may never do so.
 func observe(ctx context.Context, f func(roundTrip time.Duration)) context.Context {
-	return context.WithValue(ctx, observerKey{}, f)
-}
-
-// NoteRoundTrip reports the round trip of the connection that a call with ctx is about to use. A transport reports
-// none for an address without a connection, and a host's own transport never does.
-func NoteRoundTrip(ctx context.Context, roundTrip time.Duration) {
-	if f, ok := ctx.Value(observerKey{}).(func(time.Duration)); ok {
-		f(roundTrip)
-	}
+	return netaddr.Mark(ctx, func(m *netaddr.Marks) { m.OnRoundTrip = f })
 }
 
 // CancelAfter is like clock.CancelAfter, but allows a call two round trips if those take longer than d.

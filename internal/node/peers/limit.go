@@ -41,7 +41,7 @@ func (n *Network) LearnLimit(ctx context.Context) {
 	// Calling itself keeps the request off the network if the transport has no limit.
 	bulk := new(netaddr.Bulk)
 	_, err := n.Transport.Call(netaddr.WithBulk(ctx, bulk), n.Transport.Addr(), limitMethod, oversized[:])
-	n.ordered.Store(!bulk.Separated())
+	n.ordered.Store(!bulk.Separated.Load())
 
 	refusal, refused := errors.AsType[*transport.TooLargeError](err)
 	if member, ok := n.relayAddr(entrance); ok && !refused {

@@ -47,7 +47,8 @@ func (n *Network) greet(ctx context.Context, addr string) {
 	defer cancel()
 
 	// The node has learned this one's address by the time it responds. After a failure, the next round tries again.
-	_, _ = n.Transport.Call(netaddr.WithAnyName(ctx), addr, probeMethod, nil)
+	ctx = netaddr.Mark(netaddr.WithRedial(ctx), func(m *netaddr.Marks) { m.AnyName = true })
+	_, _ = n.Transport.Call(ctx, addr, probeMethod, nil)
 }
 
 // recordedAddrs returns the members' addresses in the metadata.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/internal/quiet"
 	"github.com/stelelog/stele/metastore"
@@ -28,7 +29,7 @@ func (c *Client) QuietMode() *quiet.Mode { return c.net.Quiet }
 // beginCall tells the client's mode about a call of a component. The caller must pass its result to end.
 func (n *Network) beginCall(ctx context.Context) (end func(error)) {
 	// Only the caller of a long poll knows whether that has failed.
-	if n.Quiet == nil || quiet.IsLongPoll(ctx) {
+	if n.Quiet == nil || netaddr.MarksOf(ctx).LongPoll {
 		return func(error) {}
 	}
 
@@ -104,7 +105,7 @@ func (n *Network) NoteOverdue(addr string) {
 
 // whileHeld calls cancel if ctx is that of a held call, and the route's held calls must end. The caller must call stop.
 func (rt *route) whileHeld(ctx context.Context, cancel func()) (stop func() bool) {
-	if !quiet.IsHeld(ctx) {
+	if !netaddr.MarksOf(ctx).Held {
 		return func() bool { return false }
 	}
 

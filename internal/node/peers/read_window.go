@@ -51,7 +51,7 @@ func (n *Network) callInWindow(ctx context.Context, to raftlog.NodeID, call func
 	}
 
 	// A call to a silent peer must fail at once.
-	bulk := netaddr.BulkOf(ctx)
+	bulk := netaddr.MarksOf(ctx).Bulk
 	if rt := n.prober.route(to); bulk == nil || bulk.Flow == nil || rt == nil || rt.silent.Load() {
 		return call()
 	}
