@@ -4,7 +4,6 @@ package examples
 
 import (
 	"fmt"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -15,6 +14,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/child"
+	"github.com/stelelog/stele/internal/testkit/freeport"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 )
 
@@ -27,7 +28,7 @@ func build(t *testing.T, source string) (program string) {
 
 // A process is a running example. It is killed when the test ends.
 type process struct {
-	*exec.Cmd
+	*child.Process
 	t      *testing.T
 	stdout string // a path
 }
@@ -38,14 +39,11 @@ func start(t *testing.T, dir, program string, args ...string) *process {
 	require.NoError(t, err)
 	defer stdout.Close()
 
-	cmd := exec.CommandContext(t.Context(), program, args...)
+	cmd := exec.Command(program, args...)
 	cmd.Dir = dir
 	cmd.Env = append(os.Environ(), "TMPDIR="+dir, "STELE_SECRET=the-members-secret")
 	cmd.Stdout = stdout
-	cmd.Stderr = t.Output()
-	require.NoError(t, cmd.Start())
-	t.Cleanup(func() { _ = cmd.Wait() })
-	return &process{cmd, t, stdout.Name()}
+	return &process{child.StartIn(t, cmd, stdout.Name()+".errors"), t, stdout.Name()}
 }
 
 func (p *process) output() string {
@@ -64,31 +62,24 @@ func TestReplicatedStopsWithoutAFailedWrite(t *testing.T) {
 	source, err := os.ReadFile("replicated/main.go")
 	require.NoError(t, err)
 	changes := []string{"time.After(time.Second)", "time.After(0)"}
-	var reserved []net.Listener
-	for i := range 3 {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		require.NoError(t, err)
-		reserved = append(reserved, l)
-		changes = append(changes, fmt.Sprint("127.0.0.1:", 7941+i), l.Addr().String())
+	for i, addr := range freeport.Addrs(t, 3) {
+		changes = append(changes, fmt.Sprint("127.0.0.1:", 7941+i), addr)
 	}
 
 	dir := t.TempDir()
 	file := filepath.Join(dir, "main.go")
 	require.NoError(t, os.WriteFile(file, []byte(strings.NewReplacer(changes...).Replace(string(source))), 0o600))
 	program := build(t, file)
-	for _, l := range reserved {
-		require.NoError(t, l.Close())
-	}
 
 	stop := func(all ...*process) {
 		for _, p := range all {
 			p.awaitMoreWrites()
 		}
 		for _, p := range all {
-			require.NoError(t, p.Process.Signal(syscall.SIGTERM))
+			require.NoError(t, p.Signal(syscall.SIGTERM))
 		}
 		for _, p := range all {
-			require.NoError(t, p.Wait())
+			require.Zero(t, p.Wait())
 			require.NotContains(t, p.output(), "no acknowledgement")
 		}
 	}
@@ -97,7 +88,7 @@ func TestReplicatedStopsWithoutAFailedWrite(t *testing.T) {
 	for i, p := range nodes {
 		stop(p)
 		nodes[(i+1)%3].awaitMoreWrites()
-		nodes[i] = start(t, dir, program, p.Args[1])
+		nodes[i] = start(t, dir, program, "abc"[i:i+1])
 	}
 	stop(nodes...)
 }
@@ -113,9 +104,8 @@ func TestDemonstrationsCleanUpOnSIGTERM(t *testing.T) {
 				return len(topics) > 0
 			}, time.Minute, 5*time.Millisecond)
 
-			require.NoError(t, p.Process.Signal(syscall.SIGTERM))
-			_ = p.Wait() // it fails if it could not finish its checks
-			require.Contains(t, []int{0, 1}, p.ProcessState.ExitCode())
+			_ = p.Signal(syscall.SIGTERM)              // it may have finished
+			require.Contains(t, []int{0, 1}, p.Wait()) // it fails if it could not finish its checks
 			left, err := os.ReadDir(dir)
 			require.NoError(t, err)
 			require.Empty(t, left)

@@ -4,7 +4,6 @@ package main
 
 import (
 	"fmt"
-	"io"
 	"net/http"
 	"os"
 	"os/exec"
@@ -18,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/testkit/browser"
+	"github.com/stelelog/stele/internal/testkit/child"
 	"github.com/stelelog/stele/internal/testkit/freeport"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 )
@@ -29,7 +29,7 @@ type deployment struct {
 	dir     string
 	members []string // none for a single node
 	nodes   []client
-	running []*exec.Cmd
+	running []*child.Process
 }
 
 func deploy(t *testing.T, nodes int) *deployment {
@@ -37,7 +37,7 @@ func deploy(t *testing.T, nodes int) *deployment {
 		t:       t,
 		program: filepath.Join(t.TempDir(), "chat"),
 		dir:     t.TempDir(),
-		running: make([]*exec.Cmd, nodes),
+		running: make([]*child.Process, nodes),
 	}
 	out, err := exec.CommandContext(t.Context(), "go", "build", "-o", d.program, ".").CombinedOutput()
 	require.NoError(t, err, "%s", out)
@@ -66,21 +66,12 @@ func (d *deployment) chooseAddresses(nodes int) {
 
 func (d *deployment) start(i int) {
 	args := append([]string{"-name", fmt.Sprint("n", i), "-addr", d.nodes[i].addr}, d.members...)
-	cmd := exec.CommandContext(d.t.Context(), d.program, args...)
+	cmd := exec.Command(d.program, args...)
 	cmd.Dir = d.dir
-
-	log, err := os.Create(d.logPath(i))
-	require.NoError(d.t, err)
-	d.t.Cleanup(func() { _ = log.Close() })
-	cmd.Stderr = io.MultiWriter(d.t.Output(), log)
-
 	if len(d.members) > 0 {
 		cmd.Env = append(os.Environ(), "STELE_SECRET=the-members-secret")
 	}
-	require.NoError(d.t, cmd.Start())
-
-	d.t.Cleanup(func() { _ = cmd.Wait() }) // the end of the test kills it
-	d.running[i] = cmd
+	d.running[i] = child.StartIn(d.t, cmd, d.logPath(i))
 }
 
 func (d *deployment) logPath(i int) string { return filepath.Join(d.dir, fmt.Sprint(i, ".log")) }
@@ -95,9 +86,8 @@ func (d *deployment) awaitReady(i int) {
 
 // stop returns the exit status after a signal.
 func (d *deployment) stop(i int, signal os.Signal) int {
-	require.NoError(d.t, d.running[i].Process.Signal(signal))
-	_ = d.running[i].Wait()
-	return d.running[i].ProcessState.ExitCode()
+	require.NoError(d.t, d.running[i].Signal(signal))
+	return d.running[i].Wait()
 }
 
 func TestThreeProcessesAreKilledAndStopped(t *testing.T) {
@@ -125,7 +115,7 @@ func TestANodeThatCannotBeSparedSaysHowToStopIt(t *testing.T) {
 	d := deploy(t, 3)
 	require.Zero(t, d.stop(0, syscall.SIGTERM))
 
-	require.NoError(t, d.running[1].Process.Signal(syscall.SIGTERM))
+	require.NoError(t, d.running[1].Signal(syscall.SIGTERM))
 	require.EventuallyWithT(t, func(c *assert.CollectT) {
 		log, err := os.ReadFile(d.logPath(1))
 		assert.NoError(c, err)

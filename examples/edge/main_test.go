@@ -22,6 +22,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/child"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/freeport"
 	"github.com/stelelog/stele/internal/testkit/longtest"
@@ -88,7 +89,7 @@ func (l *link) relay(in net.Conn, to string) {
 
 // A process is the program under one name.
 type process struct {
-	cmd   *exec.Cmd
+	*child.Process
 	input io.Writer
 
 	mu    sync.Mutex
@@ -101,10 +102,7 @@ func (p *process) printed() []string {
 	return slices.Clone(p.lines)
 }
 
-func (p *process) kill() {
-	_ = p.cmd.Process.Kill() // it may have been killed before
-	_ = p.cmd.Wait()
-}
+func (p *process) kill() { _ = p.Kill() } // it may have ended
 
 // A deployment keeps a ledger of the readings that its devices have stored.
 type deployment struct {
@@ -136,17 +134,14 @@ func deploy(t *testing.T) *deployment {
 }
 
 func (d *deployment) start(name string) {
-	p := &process{cmd: exec.Command(d.program, "-name", name, "-centre", d.link.Addr().String(), "-listen", d.listen, "-check", "200ms")}
-	p.cmd.Dir = d.dir
-	p.cmd.Stderr = d.Output()
+	cmd := exec.Command(d.program, "-name", name, "-centre", d.link.Addr().String(), "-listen", d.listen, "-check", "200ms")
+	cmd.Dir = d.dir
+	input, err := cmd.StdinPipe()
+	require.NoError(d, err)
+	output, err := cmd.StdoutPipe()
+	require.NoError(d, err)
 
-	var err error
-	p.input, err = p.cmd.StdinPipe()
-	require.NoError(d, err)
-	output, err := p.cmd.StdoutPipe()
-	require.NoError(d, err)
-	require.NoError(d, p.cmd.Start())
-	d.Cleanup(p.kill)
+	p := &process{Process: child.StartIn(d, cmd, filepath.Join(d.dir, name+".log")), input: input}
 	d.running[name] = p
 
 	go func() {

@@ -5,7 +5,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -19,6 +18,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/testkit/child"
+	"github.com/stelelog/stele/internal/testkit/freeport"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 )
 
@@ -33,7 +34,7 @@ type deployment struct {
 	program string
 	dir     string
 	nodes   map[string]client
-	running map[string]*exec.Cmd
+	running map[string]*child.Process
 }
 
 func newDeployment(t *testing.T, names ...string) *deployment {
@@ -42,7 +43,7 @@ func newDeployment(t *testing.T, names ...string) *deployment {
 		program: filepath.Join(t.TempDir(), "eventstream"),
 		dir:     t.TempDir(),
 		nodes:   map[string]client{},
-		running: map[string]*exec.Cmd{},
+		running: map[string]*child.Process{},
 	}
 	out, err := exec.CommandContext(t.Context(), "go", "build", "-o", d.program, ".").CombinedOutput()
 	require.NoError(t, err, "%s", out)
@@ -50,23 +51,16 @@ func newDeployment(t *testing.T, names ...string) *deployment {
 	via := &http.Transport{MaxIdleConnsPerHost: 2 * writers}
 	t.Cleanup(via.CloseIdleConnections)
 	for _, name := range names {
-		port, err := net.Listen("tcp", "127.0.0.1:0")
-		require.NoError(t, err)
-		defer port.Close()
-		d.nodes[name] = client{via, port.Addr().String()}
+		d.nodes[name] = client{via, freeport.Addr(t)}
 	}
 	return d
 }
 
 func (d *deployment) start(name string, args ...string) {
-	cmd := exec.CommandContext(d.t.Context(), d.program, append([]string{"-name", name, "-addr", d.nodes[name].addr}, args...)...)
+	cmd := exec.Command(d.program, append([]string{"-name", name, "-addr", d.nodes[name].addr}, args...)...)
 	cmd.Dir = d.dir
 	cmd.Env = append(os.Environ(), "STELE_SECRET=the-members-secret", "STELE_TOKEN="+token)
-	cmd.Stderr = d.t.Output()
-	require.NoError(d.t, cmd.Start())
-
-	d.t.Cleanup(func() { _ = cmd.Wait() }) // the end of the test kills it
-	d.running[name] = cmd
+	d.running[name] = child.StartIn(d.t, cmd, filepath.Join(d.dir, name+".log"))
 }
 
 // eventually repeats a call until it succeeds.
@@ -78,16 +72,14 @@ func (d *deployment) eventually(call func(ctx context.Context) error) {
 // await returns the exit status of a process that is about to end.
 func (d *deployment) await(name string) int {
 	d.t.Helper()
-	cmd := d.running[name]
-	overdue := time.AfterFunc(patience, func() { _ = cmd.Process.Kill() })
-	_ = cmd.Wait()
-	require.True(d.t, overdue.Stop(), "%s does not end", name)
-	return cmd.ProcessState.ExitCode()
+	status, err := d.running[name].WaitFor(patience)
+	require.NoError(d.t, err)
+	return status
 }
 
 func (d *deployment) signal(name string, signal os.Signal) int {
 	d.t.Helper()
-	require.NoError(d.t, d.running[name].Process.Signal(signal))
+	require.NoError(d.t, d.running[name].Signal(signal))
 	return d.await(name)
 }
 
@@ -227,7 +219,7 @@ func TestProcessesJoinDieAndLeaveUnderLoad(t *testing.T) {
 	}
 
 	for _, name := range left {
-		require.NoError(t, d.running[name].Process.Signal(syscall.SIGTERM))
+		require.NoError(t, d.running[name].Signal(syscall.SIGTERM))
 	}
 	for _, name := range left {
 		require.Zero(t, d.await(name), "the whole cluster stops cleanly")

@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -20,6 +19,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/testkit/browser"
+	"github.com/stelelog/stele/internal/testkit/child"
+	"github.com/stelelog/stele/internal/testkit/freeport"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 )
 
@@ -35,7 +36,7 @@ type site struct {
 
 type process struct {
 	raft, admin, serve string
-	cmd                *exec.Cmd
+	*child.Process
 }
 
 // newSite installs the programs, unless ORDERS_BIN names a directory that has them.
@@ -49,27 +50,10 @@ func newSite(t *testing.T) *site {
 		out, err := install.CombinedOutput()
 		require.NoError(t, err, "%s", out)
 	}
-	port := 30_000 + os.Getpid()%2000 // below the ports that outgoing connections get
-	free := func() string {
-		for {
-			port++
-			if l, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port)); err == nil {
-				defer l.Close()
-				return l.Addr().String()
-			}
-		}
-	}
 	var peers []string
 	for _, name := range []string{"a", "b", "c", "d"} {
-		p := &process{raft: free(), admin: free(), serve: free()}
+		p := &process{raft: freeport.Addr(t), admin: freeport.Addr(t), serve: freeport.Addr(t)}
 		s.nodes[name], peers = p, append(peers, name+"="+p.raft+"@"+p.admin)
-		t.Cleanup(func() {
-			s.kill(name)
-			if t.Failed() {
-				log, _ := os.ReadFile(filepath.Join(s.dir, name+".log"))
-				t.Logf("log of %s:\n%s", name, log)
-			}
-		})
 	}
 	require.NoError(t, os.WriteFile(filepath.Join(s.dir, "secret"), []byte("the-members-secret"), 0o600))
 	s.env = append(os.Environ(), "STELE_SECRET_FILE=secret", "STELE_TOKEN="+token, "STELE_PEERS="+strings.Join(peers[:3], ","))
@@ -78,18 +62,15 @@ func newSite(t *testing.T) *site {
 
 func (s *site) start(name string, args ...string) {
 	p := s.nodes[name]
-	log, err := os.OpenFile(filepath.Join(s.dir, name+".log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
-	require.NoError(s, err)
-	defer log.Close()
-	p.cmd = exec.Command(filepath.Join(s.bin, "orders"), append(args, "-name", name, "-serve", p.serve)...)
-	p.cmd.Dir, p.cmd.Env, p.cmd.Stderr = s.dir, s.env, log
-	require.NoError(s, p.cmd.Start())
+	cmd := exec.Command(filepath.Join(s.bin, "orders"), append(args, "-name", name, "-serve", p.serve)...)
+	cmd.Dir = s.dir
+	cmd.Env = s.env
+	p.Process = child.StartIn(s, cmd, filepath.Join(s.dir, name+".log"))
 }
 
 func (s *site) kill(name string) {
-	if p := s.nodes[name]; p.cmd != nil && p.cmd.ProcessState == nil {
-		_ = p.cmd.Process.Kill()
-		_ = p.cmd.Wait()
+	if p := s.nodes[name]; p.Process != nil {
+		_ = p.Kill() // it may have ended
 	}
 }
 
@@ -206,8 +187,7 @@ func TestOperate(t *testing.T) {
 
 	t.Log("remove the added node")
 	s.stele("decommission", "-name", "d", "-wait")
-	_ = d.cmd.Wait()
-	require.Equal(t, 3, d.cmd.ProcessState.ExitCode())
+	require.Equal(t, 3, d.Wait())
 
 	t.Log("back up, and lose every disk")
 	s.awaitMails(100)
@@ -236,8 +216,8 @@ func TestOperate(t *testing.T) {
 	t.Log("restart with the same setting")
 	require.NoError(t, os.Remove(filepath.Join(s.dir, "orders.bak")))
 	s.order("b", 100, 101)
-	require.NoError(t, s.nodes["a"].cmd.Process.Signal(syscall.SIGTERM))
-	require.NoError(t, s.nodes["a"].cmd.Wait())
+	require.NoError(t, s.nodes["a"].Signal(syscall.SIGTERM))
+	require.Zero(t, s.nodes["a"].Wait())
 	s.start("a")
 	s.awaitCode("ready", "a")
 

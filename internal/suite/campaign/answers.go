@@ -3,13 +3,20 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net"
+	"regexp"
+	"slices"
 	"strings"
+	"sync"
+
+	"github.com/stelelog/stele/internal/testkit/ledger"
 )
 
 // answerKind is what a client got for a request that did not succeed.
@@ -96,23 +103,74 @@ type phase struct {
 	stopping []string
 }
 
+// A clientLedger adds the errors that clients got to the ledger of records, and judges them by
+// the phase. It is safe for concurrent use.
+type clientLedger struct {
+	*ledger.Ledger
+	partitions int
+
+	mu            sync.Mutex
+	errors        map[string]int64 // what clients were told, but for numbers
+	refused, lost int64
+	phases        []phase
+	left          map[string]bool // names of nodes that are out
+}
+
+func newLedger(partitions int) *clientLedger {
+	return &clientLedger{
+		Ledger:     ledger.New(partitions),
+		partitions: partitions,
+		errors:     map[string]int64{},
+		left:       map[string]bool{},
+	}
+}
+
+// counts are for people. Refused are the rejected records that nobody is to send again. Lost are
+// connections, of producers and readers, that were refused or broke: one for each request.
+type counts struct {
+	ledger.Counts
+	Refused, Lost int64
+}
+
+func (l *clientLedger) sums() counts {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return counts{l.Counts(), l.refused, l.lost}
+}
+
+// anyNumber is what differs between sentences that say the same.
+var anyNumber = regexp.MustCompile(`[0-9]+|\b[a-g]\b`)
+
+// sentences are what clients were told, the most frequent first.
+func (l *clientLedger) sentences() []string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	said := slices.SortedFunc(maps.Keys(l.errors), func(a, b string) int {
+		return cmp.Or(cmp.Compare(l.errors[b], l.errors[a]), cmp.Compare(a, b))
+	})
+	for i, s := range said {
+		said[i] = fmt.Sprintf("%7d  %s", l.errors[s], s)
+	}
+	return said
+}
+
 // begin begins a phase. What is asked in one and answered in another one is judged
 // by both.
-func (l *ledger) begin(p phase) {
+func (l *clientLedger) begin(p phase) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.phases = append(l.phases, p)
 }
 
 // now is the phase in which a request is sent.
-func (l *ledger) now() int {
+func (l *clientLedger) now() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return len(l.phases) - 1
 }
 
 // out notes that a node is no member any more: who still asks it finds nobody.
-func (l *ledger) out(node string) {
+func (l *clientLedger) out(node string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.left[node] = true
@@ -120,7 +178,7 @@ func (l *ledger) out(node string) {
 
 // failed notes what a client got for a request that it sent in a phase. A producer's is
 // about n records, a reader's about none.
-func (l *ledger) failed(since int, f *failure, n int) {
+func (l *clientLedger) failed(since int, f *failure, n int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	who := "a producer"
@@ -128,21 +186,21 @@ func (l *ledger) failed(since int, f *failure, n int) {
 		who = "a reader"
 		n = 1
 	} else if f.kind == typed && f.outcome == "refused" {
-		l.counts.Refused += int64(n)
-		l.violate("%d records were refused: %s", n, f.sentence)
+		l.refused += int64(n)
+		l.Violate("%d records were refused: %s", n, f.sentence)
 	}
 	l.errors[fmt.Sprintf("%s: %s: %s", who, f.what(), anyNumber.ReplaceAllString(f.sentence, "#"))] += int64(n)
 	if f.kind == lost {
-		l.counts.Lost++
+		l.lost++
 	}
 	if name, bad := l.impermissible(since, f); bad {
-		l.violate("%s: %s was told by %s: %s: %s: want an error with the outcome retry", name, who, f.node, f.what(), f.sentence)
+		l.Violate("%s: %s was told by %s: %s: %s: want an error with the outcome retry", name, who, f.node, f.what(), f.sentence)
 	}
 }
 
 // impermissible judges a failure by the phases from since to now: if one of them is
 // not graceful, all is permitted.
-func (l *ledger) impermissible(since int, f *failure) (name string, bad bool) {
+func (l *clientLedger) impermissible(since int, f *failure) (name string, bad bool) {
 	phases := l.phases[max(since, 0):]
 	if len(phases) == 0 || (f.kind == typed && f.outcome == "retry") {
 		return "", false

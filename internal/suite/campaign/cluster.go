@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/testkit/child"
 	"github.com/stelelog/stele/internal/testkit/freeport"
 )
 
@@ -103,8 +104,7 @@ type node struct {
 	joins                []string    // the command of one that joins a running cluster
 	member               atomic.Bool // clients know it, and it should serve
 
-	mu      sync.Mutex
-	process *process // nil: it does not run
+	process atomic.Pointer[child.Process] // nil: it does not run
 }
 
 // flagsToTrustNetwork returns the flags with which the program in a node's command serves other namespaces without
@@ -118,65 +118,31 @@ func flagsToTrustNetwork(command []string) []string {
 	return []string{"-trust-network", "-insecure"}
 }
 
-// process is one run of a node.
-type process struct {
-	*exec.Cmd
-	ended chan struct{} // closed when it has, with its error
-	err   error
-}
-
 // start starts the node if it does not run.
 func (n *node) start() error {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if n.process != nil {
+	if n.process.Load() != nil {
 		return nil
 	}
-	log, err := os.OpenFile(n.log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
-	if err != nil {
-		return err
-	}
-	defer log.Close()
-	args := slices.Concat(n.command[1:], flagsToTrustNetwork(n.command))
-	p := &process{Cmd: exec.Command(n.command[0], args...), ended: make(chan struct{})}
-	p.Stdout = log
-	p.Stderr = log
-	p.SysProcAttr = childAttributes()
-	if err := p.Start(); err != nil {
-		return err
-	}
-	n.process = p
-	go func() {
-		p.err = p.Wait()
-		close(p.ended)
-	}()
-	return nil
-}
 
-// take gives the running process away, if there is one.
-func (n *node) take() *process {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	p := n.process
-	n.process = nil
-	return p
+	cmd := exec.Command(n.command[0], slices.Concat(n.command[1:], flagsToTrustNetwork(n.command))...)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // keeps the terminal's Ctrl-C from it
+	p, err := child.Start(cmd, n.log)
+	n.process.Store(p)
+	return err
 }
 
 // kill ends it with SIGKILL, paused or not, and waits until it is gone.
 func (n *node) kill() {
-	if p := n.take(); p != nil {
-		_ = p.Process.Kill() // it fails only if the process is gone
-		<-p.ended
+	if p := n.process.Swap(nil); p != nil {
+		_ = p.Kill() // a story may have told it to stop
 	}
 }
 
 func (n *node) signal(s syscall.Signal) error {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if n.process == nil {
-		return fmt.Errorf("node %s does not run", n.name)
+	if p := n.process.Load(); p != nil {
+		return p.Signal(s)
 	}
-	return n.process.Process.Signal(s)
+	return fmt.Errorf("node %s does not run", n.name)
 }
 
 func (n *node) pause() error  { return n.signal(syscall.SIGSTOP) }
@@ -184,18 +150,10 @@ func (n *node) resume() error { return n.signal(syscall.SIGCONT) }
 
 // unexpectedExit returns an error if the node's process has exited without being stopped.
 func (n *node) unexpectedExit() error {
-	n.mu.Lock()
-	p := n.process
-	n.mu.Unlock()
-	if p == nil {
-		return nil
+	if p := n.process.Load(); p != nil {
+		return p.UnexpectedExit()
 	}
-	select {
-	case <-p.ended:
-		return fmt.Errorf("node %s ended by itself: %w; see %s", n.name, errors.Join(p.err, errors.New("its log has the reason")), n.log)
-	default:
-		return nil
-	}
+	return nil
 }
 
 // stopBound is how long a stop in good order may take. The nodes' own limit
@@ -215,38 +173,31 @@ func (c *cluster) stop(nodes []int) error {
 }
 
 func (n *node) stop() error {
-	p := n.take()
+	p := n.process.Swap(nil)
 	if p == nil {
 		return nil
 	}
-	if err := p.Process.Signal(syscall.SIGTERM); err != nil {
+	if err := p.Signal(syscall.SIGTERM); err != nil {
 		return fmt.Errorf("stop node %s: %w", n.name, err)
 	}
-	select {
-	case <-p.ended:
-	case <-time.After(stopBound):
-		_ = p.Process.Signal(syscall.SIGQUIT) // its goroutines go to the log
-		<-p.ended
-		return fmt.Errorf("node %s did not stop within %v; its goroutines are in %s", n.name, stopBound, n.log)
+
+	status, err := p.WaitFor(stopBound)
+	if err == nil && status != 0 {
+		return fmt.Errorf("node %s was stopped, and ended with status %d; see %s", n.name, status, n.log)
 	}
-	if p.err != nil {
-		return fmt.Errorf("node %s was stopped: %w; see %s", n.name, p.err, n.log)
-	}
-	return nil
+	return err
 }
 
 // exit waits until a process ends by itself, and returns its status.
 func (n *node) exit(ctx context.Context) (int, error) {
-	n.mu.Lock()
-	p := n.process
-	n.mu.Unlock()
+	p := n.process.Load()
 	if p == nil {
 		return 0, fmt.Errorf("node %s does not run", n.name)
 	}
 	select {
-	case <-p.ended:
-		n.take()
-		return p.ProcessState.ExitCode(), nil
+	case <-p.Ended():
+		n.process.Store(nil)
+		return p.Wait(), nil
 	case <-ctx.Done():
 		return 0, fmt.Errorf("node %s still runs: %w", n.name, ctx.Err())
 	}

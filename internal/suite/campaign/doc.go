@@ -18,14 +18,8 @@
 // # What is checked
 //
 // Writers send numbered records, and never the same number twice; readers follow
-// each partition through one node after the other. The ledger (ledger.go) finds
-//
-//   - an acknowledged record that is not read at its offset, or not at all,
-//   - a record that is read twice, at any offsets,
-//   - a record that is read though its producer was told that nothing happened,
-//   - records of one writer out of order in a partition,
-//   - an offset at which two readers, of any nodes at any time, saw different
-//     records, and a gap.
+// each partition through one node after the other. The ledger, from
+// internal/testkit/ledger, finds records that are lost, repeated or reordered.
 //
 // During a fault that leaves a connected majority, that majority serves all
 // partitions within a bound. When the fault is healed, all nodes are ready and

@@ -11,71 +11,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
-
-	"github.com/stelelog/stele/internal/testkit/virtual"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
-
-func at(offset int64) place { return place{0, offset} }
-
-// TestLedgerFindsWhatMustNotBe, each violation by itself.
-func TestLedgerFindsWhatMustNotBe(t *testing.T) {
-	for _, c := range []struct {
-		name string
-		do   func(l *ledger)
-		want string // "": nothing is wrong
-	}{
-		{"read after its answer", func(l *ledger) { l.acknowledge(1, 0, at(0)); l.read(0, at(0), "a") }, ""},
-		{"read before its answer", func(l *ledger) { l.read(0, at(0), "a"); l.acknowledge(1, 0, at(0)) }, ""},
-		{"read again through another node", func(l *ledger) { l.read(0, at(0), "a"); l.read(0, at(0), "b") }, ""},
-		{"unknown and read", func(l *ledger) { l.unknown(0); l.read(0, at(0), "a") }, ""},
-		{"unknown and lost", func(l *ledger) { l.unknown(0) }, ""},
-		{"in order though one is missing", func(l *ledger) { l.acknowledge(1, 0, at(0)); l.unknown(1); l.acknowledge(1, 2, at(1)) }, ""},
-		{"writers between each other", func(l *ledger) { l.acknowledge(1, 0, at(1)); l.acknowledge(2, 1, at(0)) }, ""},
-
-		{"twice", func(l *ledger) { l.read(0, at(0), "a"); l.read(0, at(1), "a") }, "record 0 was read twice"},
-		{"twice in two partitions", func(l *ledger) { l.read(0, at(0), "a"); l.read(0, place{1, 0}, "a") }, "record 0 was read twice"},
-		{"another record in its place", func(l *ledger) { l.acknowledge(1, 0, at(0)); l.read(1, at(0), "a") }, "where record 0 was acknowledged"},
-		{"answered late, another is there", func(l *ledger) { l.read(1, at(0), "a"); l.acknowledge(1, 0, at(0)) }, "where readers saw record 1"},
-		{"answered late, it is elsewhere", func(l *ledger) { l.read(0, at(0), "a"); l.acknowledge(1, 0, at(1)) }, "acknowledged at {0 1}, read at {0 0}"},
-		{"one place for two", func(l *ledger) { l.acknowledge(1, 0, at(0)); l.acknowledge(2, 1, at(0)) }, "both acknowledged"},
-		{"rejected, then read", func(l *ledger) { l.reject(0); l.read(0, at(0), "a") }, "nothing happened"},
-		{"read, then rejected", func(l *ledger) { l.read(0, at(0), "a"); l.reject(0) }, "nothing happened"},
-		{"nodes that differ", func(l *ledger) { l.read(0, at(0), "a"); l.read(1, at(0), "b") }, "another reader saw record 0"},
-		{"a gap", func(l *ledger) { l.read(0, at(0), "a"); l.read(1, at(2), "a") }, "the one before was at 0"},
-		{"out of order", func(l *ledger) { l.acknowledge(1, 0, at(1)); l.acknowledge(1, 1, at(0)) }, "its earlier record 0 at 1"},
-		{"from nowhere", func(l *ledger) { l.read(9, at(0), "a") }, "nobody sent it"},
-		{"refused", func(l *ledger) { l.failed(0, &failure{typed, "a", "refused", "too large"}, 1) }, "1 records were refused: too large"},
-		{"no such partition", func(l *ledger) { l.acknowledge(1, 0, place{7, 0}) }, "partition 7"},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			l := newLedger(2)
-			l.issue(3)
-			c.do(l)
-			_, violations := l.sums()
-			if c.want == "" {
-				require.Empty(t, violations)
-				return
-			}
-			require.NotEmpty(t, violations)
-			require.Contains(t, violations[0], c.want)
-		})
-	}
-}
-
-// TestLedgerCountsWhatIsLost: what was acknowledged and nobody read.
-func TestLedgerCountsWhatIsLost(t *testing.T) {
-	l := newLedger(2)
-	l.issue(3)
-	l.acknowledge(1, 0, at(0))
-	l.acknowledge(1, 1, at(1))
-	l.unknown(2)
-	require.Equal(t, 2, l.unread())
-	l.read(0, at(0), "a")
-	require.Equal(t, 1, l.unread())
-	require.Equal(t, []int64{1, 0}, l.ends())
-}
 
 // TestARoundIsTheSameAgain by its seed and number.
 func TestARoundIsTheSameAgain(t *testing.T) {
@@ -89,27 +27,6 @@ func TestARoundIsTheSameAgain(t *testing.T) {
 	require.Len(t, kinds, len(allFaults()))
 }
 
-// TestPausesAreFound: those between two records, and one that goes on, each of its
-// partition; what was before the mark counts no more.
-func TestPausesAreFound(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
-		l := newLedger(2)
-		l.issue(9)
-		l.acknowledge(1, 0, place{0, 0})
-		time.Sleep(time.Minute)
-		l.acknowledge(1, 1, place{0, 1})
-		l.markPauses()
-		time.Sleep(3 * time.Second)
-		l.acknowledge(1, 2, place{0, 2})
-		l.acknowledge(1, 3, place{1, 0})
-		time.Sleep(5 * time.Second)
-		l.acknowledge(1, 4, place{1, 1})
-		require.Equal(t, []time.Duration{5 * time.Second, 5 * time.Second}, l.longestPauses())
-		time.Sleep(time.Second)
-		require.Equal(t, []time.Duration{6 * time.Second, 5 * time.Second}, l.longestPauses())
-	})
-}
-
 // TestWhatClientsWereTold: sentences that differ in numbers and nodes are one.
 func TestWhatClientsWereTold(t *testing.T) {
 	l := newLedger(1)
@@ -120,9 +37,11 @@ func TestWhatClientsWereTold(t *testing.T) {
 	require.Equal(t, []string{
 		"      4  a producer: retry: partition # has no leader in view of #", "      3  a producer: lost: EOF", "      1  a reader: lost: EOF",
 	}, l.sentences())
-	sums, violations := l.sums()
-	require.EqualValues(t, 2, sums.Lost)
-	require.Empty(t, violations)
+	require.EqualValues(t, 2, l.sums().Lost)
+	require.NoError(t, l.Err())
+
+	l.failed(0, &failure{typed, "a", "refused", "too large"}, 1)
+	require.EqualError(t, l.Err(), "1 records were refused: too large")
 }
 
 // TestWhatClientsMayBeTold while people do things in good order: errors to repeat; and
@@ -161,13 +80,11 @@ func TestWhatClientsMayBeTold(t *testing.T) {
 				l.begin(p)
 			}
 			l.failed(since, c.f, 1)
-			_, violations := l.sums()
 			if c.want == "" {
-				require.Empty(t, violations)
+				require.NoError(t, l.Err())
 				return
 			}
-			require.Len(t, violations, 1)
-			require.Contains(t, violations[0], c.want)
+			require.EqualError(t, l.Err(), c.want+": want an error with the outcome retry")
 		})
 	}
 	l := newLedger(1)
@@ -175,8 +92,7 @@ func TestWhatClientsMayBeTold(t *testing.T) {
 	l.out("b")
 	l.failed(0, eof, 0)
 	l.failed(0, late, 0)
-	_, violations := l.sums()
-	require.Equal(t, []string{"nothing: a reader was told by b: silent: deadline: want an error with the outcome retry"}, violations)
+	require.EqualError(t, l.Err(), "nothing: a reader was told by b: silent: deadline: want an error with the outcome retry")
 }
 
 // TestAnswersAreTold for what they are.

@@ -17,12 +17,21 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/stelelog/stele/internal/testkit/ledger"
 )
+
+type (
+	number = ledger.Number
+	place  = ledger.Place
+)
+
+func placeAt(partition int, offset int64) place { return place{Partition: partition, Offset: offset} }
 
 // load is the writers and readers.
 type load struct {
 	cluster *cluster
-	ledger  *ledger
+	ledger  *clientLedger
 	topic   string
 	http    *http.Client
 	pause   time.Duration // of a writer between two requests
@@ -47,7 +56,7 @@ const (
 	pulseEvery = 5 * time.Millisecond
 )
 
-func startLoad(ctx context.Context, c *cluster, l *ledger, topic string, seed uint64, pause time.Duration) *load {
+func startLoad(ctx context.Context, c *cluster, l *clientLedger, topic string, seed uint64, pause time.Duration) *load {
 	w := &load{
 		cluster: c,
 		ledger:  l,
@@ -65,7 +74,7 @@ func startLoad(ctx context.Context, c *cluster, l *ledger, topic string, seed ui
 		rng := rand.New(rand.NewPCG(seed, uint64(1000+i)))
 		w.writing.Go(func() { w.write(writing, i, rng) })
 	}
-	for p := range l.partitions {
+	for p := range w.ledger.partitions {
 		for i := range readersEach {
 			w.reading.Go(func() { w.follow(reading, p, i) })
 		}
@@ -83,8 +92,8 @@ func (w *load) pulse(ctx context.Context) {
 			w.writing.Go(func() {
 				at := w.cluster.after(p + i)
 				for ctx.Err() == nil {
-					numbers := w.ledger.issue(1)
-					if !w.produce(ctx, unordered, at, p, numbers, fmt.Appendf(nil, "%d pulse\n", numbers[0])) {
+					numbers := w.ledger.Issue(1)
+					if !w.produce(ctx, ledger.Unordered, at, p, numbers, fmt.Appendf(nil, "%d pulse\n", numbers[0])) {
 						at = w.cluster.after(at)
 					}
 					if wait(ctx, pulseEvery) != nil {
@@ -120,9 +129,9 @@ func (w *load) write(ctx context.Context, writer int, rng *rand.Rand) {
 	for ctx.Err() == nil {
 		partition := -1
 		if writer%2 == 0 {
-			partition = rng.IntN(len(w.ledger.partitions))
+			partition = rng.IntN(w.ledger.partitions)
 		}
-		numbers := w.ledger.issue(1 + rng.IntN(50))
+		numbers := w.ledger.Issue(1 + rng.IntN(50))
 		var body bytes.Buffer
 		for _, n := range numbers {
 			size := rng.IntN(200)
@@ -161,12 +170,10 @@ func (w *load) produce(ctx context.Context, writer, node, partition int, numbers
 		return w.settle(since, w.cluster.nodes[node].name, writer, numbers, text)
 	}
 	w.ledger.failed(since, f, len(numbers))
-	for _, n := range numbers {
-		if nothing || (f.kind == typed && f.outcome != "unknown") {
-			w.ledger.reject(n)
-		} else {
-			w.ledger.unknown(n)
-		}
+	if nothing || (f.kind == typed && f.outcome != "unknown") {
+		w.ledger.Reject(numbers...)
+	} else {
+		w.ledger.Unknown(len(numbers))
 	}
 	return false
 }
@@ -204,9 +211,7 @@ func (w *load) settle(since int, node string, writer int, numbers []number, text
 	lines := strings.Split(strings.TrimSuffix(text, "\n"), "\n")
 	if lines[len(lines)-1] != fmt.Sprintf("end %d", len(numbers)) {
 		w.ledger.failed(since, &failure{kind: garbled, node: node, sentence: fmt.Sprintf("%.100q", text)}, len(numbers))
-		for _, n := range numbers {
-			w.ledger.unknown(n)
-		}
+		w.ledger.Unknown(len(numbers))
 		return false
 	}
 
@@ -215,7 +220,7 @@ func (w *load) settle(since int, node string, writer int, numbers []number, text
 		words := strings.SplitN(line, " ", 4)
 		count, err := strconv.Atoi(words[1])
 		if err != nil || count > len(numbers) {
-			w.ledger.unexpected("an answer has the line %q", line)
+			w.ledger.Violate("an answer has the line %q", line)
 			return false
 		}
 		run := numbers[:count]
@@ -225,23 +230,21 @@ func (w *load) settle(since int, node string, writer int, numbers []number, text
 			partition, err1 := strconv.Atoi(words[2])
 			offset, err2 := strconv.ParseInt(words[3], 10, 64)
 			if err := errors.Join(err1, err2); err != nil {
-				w.ledger.unexpected("an answer has the line %q", line)
+				w.ledger.Violate("an answer has the line %q", line)
 				return false
 			}
 			for i, n := range run {
-				w.ledger.acknowledge(writer, n, place{partition, offset + int64(i)})
+				w.ledger.Acknowledge(writer, n, placeAt(partition, offset+int64(i)))
 			}
 			continue
 		}
 
 		clean = false
 		w.ledger.failed(since, &failure{typed, node, words[0], strings.Join(words[2:], " ")}, count)
-		for _, n := range run {
-			if words[0] == "unknown" {
-				w.ledger.unknown(n)
-			} else {
-				w.ledger.reject(n)
-			}
+		if words[0] == "unknown" {
+			w.ledger.Unknown(count)
+		} else {
+			w.ledger.Reject(run...)
 		}
 	}
 	return clean
@@ -327,11 +330,11 @@ func (w *load) read(ctx context.Context, node, partition int, from int64) (int64
 		word, _, _ := strings.Cut(line.Value, " ")
 		id, err := strconv.ParseUint(word, 10, 64)
 		if err != nil || line.Offset != from {
-			w.ledger.unexpected("%s sent offset %d of partition %d with %.40q, where offset %d was to come",
+			w.ledger.Violate("%s sent offset %d of partition %d with %.40q, where offset %d was to come",
 				n.name, line.Offset, partition, line.Value, from)
 			return from, errors.New("unexpected")
 		}
-		w.ledger.read(number(id), place{partition, line.Offset}, n.name)
+		w.ledger.Read(number(id), placeAt(partition, line.Offset), n.name)
 		from++
 	}
 }

@@ -19,6 +19,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"github.com/stelelog/stele/internal/testkit/ledger"
 )
 
 func main() {
@@ -114,7 +116,7 @@ const (
 type campaign struct {
 	options
 	cluster *cluster
-	ledger  *ledger
+	ledger  *clientLedger
 	prober  *http.Client
 	report  *json.Encoder // nil: none
 	reports []report
@@ -326,9 +328,9 @@ func (c *campaign) probe(ctx context.Context, node int) error {
 	w := &load{cluster: c.cluster, ledger: c.ledger, topic: topicName, http: c.prober}
 	for p := range c.partitions {
 		for {
-			numbers := c.ledger.issue(1)
+			numbers := c.ledger.Issue(1)
 			body := fmt.Appendf(nil, "%d probe\n", numbers[0])
-			if w.produce(ctx, unordered, node, p, numbers, body) {
+			if w.produce(ctx, ledger.Unordered, node, p, numbers, body) {
 				break
 			}
 			if wait(ctx, 20*time.Millisecond) != nil {
@@ -371,11 +373,10 @@ func (c *campaign) round(ctx context.Context, r *round) error {
 	}
 	out.HealedAfter = time.Since(healedAt).Seconds()
 
-	var violations []string
-	out.counts, violations = c.ledger.sums()
+	out.counts = c.ledger.sums()
 	c.note(out)
-	if len(violations) > 0 {
-		return fmt.Errorf("%v:\n%s", r, strings.Join(violations, "\n"))
+	if err := c.ledger.Err(); err != nil {
+		return fmt.Errorf("%v:\n%w", r, err)
 	}
 	return nil
 }
@@ -400,19 +401,11 @@ func (c *campaign) healed(ctx context.Context) error {
 func (c *campaign) allRead(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, serveBound)
 	defer cancel()
-	ends := c.ledger.acknowledgedEnds()
+	ends := c.ledger.AcknowledgedEnds()
 	for {
-		behind := ""
-		for p, end := range c.ledger.ends() {
-			if end < ends[p] {
-				behind += fmt.Sprintf(" partition %d: %d of %d records;", p, end, ends[p])
-			}
-		}
-		if behind == "" {
-			return nil
-		}
-		if wait(ctx, 20*time.Millisecond) != nil {
-			return fmt.Errorf("acknowledged, but not read:%s", behind)
+		err := c.ledger.Unread(ends)
+		if err == nil || wait(ctx, 20*time.Millisecond) != nil {
+			return err
 		}
 	}
 }
@@ -422,12 +415,11 @@ func (c *campaign) inspectAll(ctx context.Context) error {
 	if err := c.cluster.stop(c.cluster.members()); err != nil {
 		return err
 	}
-	if err := c.cluster.inspect(ctx, topicName, c.replicas(), c.ledger.acknowledgedEnds()); err != nil {
+	if err := c.cluster.inspect(ctx, topicName, c.replicas(), c.ledger.AcknowledgedEnds()); err != nil {
 		return err
 	}
-	_, violations := c.ledger.sums()
-	if len(violations) > 0 {
-		return errors.New(strings.Join(violations, "\n"))
+	if err := c.ledger.Err(); err != nil {
+		return err
 	}
 	fmt.Printf("campaign: the files of all nodes are sound and hold the same records\n")
 	return nil
@@ -466,14 +458,16 @@ func (c *campaign) summarize() {
 			served = append(served, r.ServedAfter)
 		}
 	}
-	sums, violations := c.ledger.sums()
+	sums := c.ledger.sums()
 	if len(c.reports) > 0 {
 		fmt.Printf("campaign: %d rounds; the others served after %s, all served %s after it healed\n",
 			len(c.reports), spread(served), spread(healed))
 	}
-	fmt.Printf("campaign: %d records sent: %d acknowledged, %d unknown, %d rejected, %d of them refused; %d read; "+
-		"%d acknowledged and unread; %s lost; %d violations\n",
-		sums.Sent, sums.Acked, sums.Unknown, sums.Rejected, sums.Refused, sums.Read, c.ledger.unread(), connections(sums.Lost), len(violations))
+	fmt.Printf("campaign: %d records sent: %d acknowledged, %d unknown, %d rejected, %d of them refused; %d read; %s lost\n",
+		sums.Sent, sums.Acked, sums.Unknown, sums.Rejected, sums.Refused, sums.Read, connections(sums.Lost))
+	if err := c.ledger.Err(); err != nil {
+		fmt.Printf("campaign: violations:\n%v\n", err)
+	}
 	if c.story != "" {
 		fmt.Printf("campaign: the longest pause in acknowledged writes of a partition: %d ms\n", c.longest.Milliseconds())
 	}

@@ -15,7 +15,7 @@ import (
 // metadataStory measures the pause of metadata writes when their leader is stopped in good order,
 // and when it is killed. The node stays down until the others write again.
 func metadataStory(ctx context.Context, c *campaign) error {
-	w := &metadataWriters{cluster: c.cluster, pauses: newPauses(1)}
+	w := &metadataWriters{cluster: c.cluster}
 	writing, stop := context.WithCancel(ctx)
 	var writers sync.WaitGroup
 	defer writers.Wait()
@@ -60,9 +60,10 @@ func metadataStory(ctx context.Context, c *campaign) error {
 type metadataWriters struct {
 	cluster *cluster
 
-	mu     sync.Mutex
-	pauses pauses
-	begun  time.Time // the latest beginning of a write that was acknowledged
+	mu      sync.Mutex
+	acked   time.Time     // of the last acknowledgement
+	longest time.Duration // between two acknowledgements
+	begun   time.Time     // the latest beginning of a write that was acknowledged
 }
 
 func (w *metadataWriters) write(ctx context.Context, node int) {
@@ -90,7 +91,8 @@ func (w *metadataWriters) write(ctx context.Context, node int) {
 func (w *metadataWriters) acknowledged(begun time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.pauses.acknowledged(0, time.Now())
+	w.longest = max(w.longest, time.Since(w.acked))
+	w.acked = time.Now()
 	if begun.After(w.begun) {
 		w.begun = begun
 	}
@@ -103,7 +105,7 @@ func (w *metadataWriters) pauseOf(ctx context.Context, fault func() error) (time
 		return 0, err
 	}
 	w.mu.Lock()
-	w.pauses.longest[0] = 0
+	w.longest = 0
 	w.mu.Unlock()
 	if err := fault(); err != nil {
 		return 0, err
@@ -111,7 +113,7 @@ func (w *metadataWriters) pauseOf(ctx context.Context, fault func() error) (time
 	err := w.awaitWrite(ctx)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.pauses.longest[0], err
+	return w.longest, err
 }
 
 // awaitWrite waits for the success of a write that begins from now on.

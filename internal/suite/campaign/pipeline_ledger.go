@@ -7,6 +7,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/stelelog/stele/internal/testkit/ledger"
 )
 
 // The topics of the pipeline story. All but the last two have the partitions of ordersTopic.
@@ -28,6 +30,15 @@ var copyTopics = []string{invoicesTopic, shipmentsTopic, remindersTopic}
 
 // poison reports whether queue workers reject an order.
 func poison(n number) bool { return n%25 == 0 }
+
+// answer is what a client was told of a request.
+type answer uint8
+
+const (
+	nothing  answer = iota // it waits for the answer, or the outcome is unknown
+	acked                  // the request has taken effect
+	rejected               // it has not, and will not
+)
 
 // An order is a record that was passed to Accept.
 type order struct {
@@ -54,16 +65,16 @@ type order struct {
 //
 // It is safe for concurrent use.
 type pipelineLedger struct {
+	ledger.Violations
 	copies []string // topics that must equal ordersTopic, partition by partition
 
-	mu         sync.Mutex
-	orders     []order
-	logs       map[string]*[maxPartitions][]number
-	consumed   [maxPartitions][]number
-	committed  [maxPartitions]int64
-	clock      int // counts confirmed acks and rejects
-	repeats    int // deliveries by the group and the queue after the first
-	violations []string
+	mu        sync.Mutex
+	orders    []order
+	logs      map[string]*[maxPartitions][]number
+	consumed  [maxPartitions][]number
+	committed [maxPartitions]int64
+	clock     int // counts confirmed acks and rejects
+	repeats   int // deliveries by the group and the queue after the first
 }
 
 func newPipelineLedger(copies ...string) *pipelineLedger {
@@ -72,24 +83,6 @@ func newPipelineLedger(copies ...string) *pipelineLedger {
 		l.logs[topic] = new([maxPartitions][]number)
 	}
 	return l
-}
-
-func (l *pipelineLedger) violateLocked(format string, args ...any) {
-	if len(l.violations) < 20 {
-		l.violations = append(l.violations, fmt.Sprintf(format, args...))
-	}
-}
-
-func (l *pipelineLedger) violate(format string, args ...any) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.violateLocked(format, args...)
-}
-
-func (l *pipelineLedger) found() []string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return slices.Clone(l.violations)
 }
 
 // issue returns the numbers for one call of Accept. With n zero, first is the next number.
@@ -122,14 +115,14 @@ func (l *pipelineLedger) acceptedSince(mark number) bool {
 func (l *pipelineLedger) extendLocked(who string, log *[]number, at place, n number) bool {
 	switch end := int64(len(*log)); {
 	case n >= number(len(l.orders)):
-		l.violateLocked("%s: order %d at %v was never sent", who, n, at)
-	case at.offset > end:
-		l.violateLocked("%s: skipped from offset %d to %v", who, end, at)
-	case at.offset == end:
+		l.Violate("%s: order %d at %v was never sent", who, n, at)
+	case at.Offset > end:
+		l.Violate("%s: skipped from offset %d to %v", who, end, at)
+	case at.Offset == end:
 		*log = append(*log, n)
 		return true
-	case (*log)[at.offset] != n:
-		l.violateLocked("%s: order %d at %v, where order %d was read", who, n, at, (*log)[at.offset])
+	case (*log)[at.Offset] != n:
+		l.Violate("%s: order %d at %v, where order %d was read", who, n, at, (*log)[at.Offset])
 	}
 	return false
 }
@@ -138,18 +131,18 @@ func (l *pipelineLedger) extendLocked(who string, log *[]number, at place, n num
 func (l *pipelineLedger) read(topic string, at place, n number, now time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if !l.extendLocked(topic, &l.logs[topic][at.partition], at, n) {
+	if !l.extendLocked(topic, &l.logs[topic][at.Partition], at, n) {
 		return
 	}
 	switch o := &l.orders[n]; topic {
 	case ordersTopic:
 		if o.seen {
-			l.violateLocked("%s: order %d is repeated at %v", topic, n, at)
+			l.Violate("%s: order %d is repeated at %v", topic, n, at)
 		}
 		o.seen = true
 	case remindersTopic:
 		if waited := now.Sub(o.sent); waited < reminderDelay-time.Millisecond { // stamps are in milliseconds
-			l.violateLocked("%s: order %d arrived after %v", topic, n, waited)
+			l.Violate("%s: order %d arrived after %v", topic, n, waited)
 		}
 	}
 }
@@ -165,10 +158,10 @@ func (l *pipelineLedger) offsets() [maxPartitions]int64 {
 func (l *pipelineLedger) described(at place) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if before := l.committed[at.partition]; at.offset < before {
-		l.violateLocked("group: the offset fell from %d to %v", before, at)
+	if before := l.committed[at.Partition]; at.Offset < before {
+		l.Violate("group: the offset fell from %d to %v", before, at)
 	}
-	l.committed[at.partition] = at.offset
+	l.committed[at.Partition] = at.Offset
 }
 
 // delivered records that a member got an order. floor is the group's offset from
@@ -176,20 +169,20 @@ func (l *pipelineLedger) described(at place) {
 func (l *pipelineLedger) delivered(at place, n number, floor int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if at.offset < floor {
-		l.violateLocked("group: %v was delivered after offset %d was committed", at, floor)
+	if at.Offset < floor {
+		l.Violate("group: %v was delivered after offset %d was committed", at, floor)
 	}
 	// The streams of two members may be read out of order, so gaps are judged later.
-	log := &l.consumed[at.partition]
-	for int64(len(*log)) <= at.offset {
+	log := &l.consumed[at.Partition]
+	for int64(len(*log)) <= at.Offset {
 		*log = append(*log, noOrder)
 	}
-	if before := (*log)[at.offset]; before == n {
+	if before := (*log)[at.Offset]; before == n {
 		l.repeats++
 	} else if before != noOrder {
-		l.violateLocked("group: order %d at %v, where order %d was delivered", n, at, before)
+		l.Violate("group: order %d at %v, where order %d was delivered", n, at, before)
 	}
-	(*log)[at.offset] = n
+	(*log)[at.Offset] = n
 }
 
 // noOrder marks an offset that the group has not delivered.
@@ -207,14 +200,14 @@ func (l *pipelineLedger) leased(n number, attempt, began int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if n >= number(len(l.orders)) {
-		l.violateLocked("queue: order %d was never sent", n)
+		l.Violate("queue: order %d was never sent", n)
 		return
 	}
 	switch o := &l.orders[n]; {
 	case o.settled > 0 && o.settled <= began:
-		l.violateLocked("queue: order %d was leased after it was settled", n)
+		l.Violate("queue: order %d was leased after it was settled", n)
 	case slices.Contains(o.attempts, attempt):
-		l.violateLocked("queue: order %d was leased twice as attempt %d", n, attempt)
+		l.Violate("queue: order %d was leased twice as attempt %d", n, attempt)
 	default:
 		l.repeats += min(len(o.attempts), 1)
 		o.attempts = append(o.attempts, attempt)
@@ -231,7 +224,7 @@ func (l *pipelineLedger) settled(orders []number) {
 			continue // leased reported it
 		}
 		if l.orders[n].settled > 0 {
-			l.violateLocked("queue: order %d was settled under two leases", n)
+			l.Violate("queue: order %d was settled under two leases", n)
 		}
 		l.orders[n].settled = l.clock
 	}
@@ -246,7 +239,7 @@ func (l *pipelineLedger) compare() {
 			got := l.logs[topic][p]
 			for i := range min(len(got), len(want)) {
 				if got[i] != want[i] {
-					l.violateLocked("%s: order %d at %v, where %s has order %d", topic, got[i], place{p, int64(i)}, ordersTopic, want[i])
+					l.Violate("%s: order %d at %v, where %s has order %d", topic, got[i], placeAt(p, int64(i)), ordersTopic, want[i])
 					break
 				}
 			}
@@ -283,11 +276,11 @@ func (l *pipelineLedger) checkIngress() {
 	for i, o := range l.orders {
 		switch {
 		case o.told == acked && !o.seen:
-			l.violateLocked("order %d was accepted by %s and is lost", i, nodeName(o.node))
+			l.Violate("order %d was accepted by %s and is lost", i, nodeName(o.node))
 		case o.told == rejected && o.seen:
-			l.violateLocked("order %d was refused and read", i)
+			l.Violate("order %d was refused and read", i)
 		case o.seen != l.orders[o.first].seen:
-			l.violateLocked("only one of the orders %d and %d of one call was read", o.first, i)
+			l.Violate("only one of the orders %d and %d of one call was read", o.first, i)
 		}
 	}
 	for _, log := range l.logs[ordersTopic] {
@@ -295,7 +288,7 @@ func (l *pipelineLedger) checkIngress() {
 		for _, n := range log {
 			if o := l.orders[n]; o.told == acked {
 				if n < newest[o.node] {
-					l.violateLocked("order %d of %s follows its order %d", n, nodeName(o.node), newest[o.node])
+					l.Violate("order %d of %s follows its order %d", n, nodeName(o.node), newest[o.node])
 				}
 				newest[o.node] = n
 			}

@@ -3,7 +3,6 @@
 package main
 
 import (
-	"strings"
 	"testing"
 	"time"
 
@@ -26,13 +25,13 @@ func (h *pipelineHistory) verdict() string {
 	l.answered(l.issue(0, 3, sent), h.told)
 	for topic, log := range h.logs {
 		for i, n := range log {
-			l.read(topic, place{0, int64(i)}, n, sent.Add(h.waited))
+			l.read(topic, placeAt(0, int64(i)), n, sent.Add(h.waited))
 		}
 	}
 	for _, offset := range h.consumed {
-		l.delivered(place{0, offset}, number(offset), 0)
+		l.delivered(placeAt(0, offset), number(offset), 0)
 	}
-	l.described(place{0, h.offset})
+	l.described(placeAt(0, h.offset))
 	for _, n := range h.leased {
 		l.leased(n, 1, l.now())
 	}
@@ -40,7 +39,10 @@ func (h *pipelineHistory) verdict() string {
 	h.then(l)
 	l.compare()
 	l.checkIngress()
-	return strings.Join(append(l.found(), l.incomplete()), "\n")
+	if err := l.Err(); err != nil {
+		return err.Error() + "\n" + l.incomplete()
+	}
+	return l.incomplete()
 }
 
 func TestPipelineLedger(t *testing.T) {
@@ -65,12 +67,12 @@ func TestPipelineLedger(t *testing.T) {
 		"group did not deliver":       func(h *history) { h.consumed = []int64{0, 2} },
 		"is 2, want 3":                func(h *history) { h.offset = 2 },
 		"queue did not deliver":       func(h *history) { h.leased = h.leased[:2] },
-		"offset fell":                 then(func(l *pipelineLedger) { l.described(place{0, 2}) }),
-		"after offset 3 was":          then(func(l *pipelineLedger) { l.delivered(place{0, 2}, 2, 3) }),
+		"offset fell":                 then(func(l *pipelineLedger) { l.described(placeAt(0, 2)) }),
+		"after offset 3 was":          then(func(l *pipelineLedger) { l.delivered(placeAt(0, 2), 2, 3) }),
 		"after it was settled":        then(func(l *pipelineLedger) { l.leased(1, 2, l.now()) }),
 		"twice as attempt 1":          then(func(l *pipelineLedger) { l.leased(1, 1, 0) }),
 		"under two leases":            then(func(l *pipelineLedger) { l.settled([]number{1}) }),
-		"where order 1 was read":      then(func(l *pipelineLedger) { l.read(ordersTopic, place{0, 1}, 2, time.Time{}) }),
+		"where order 1 was read":      then(func(l *pipelineLedger) { l.read(ordersTopic, placeAt(0, 1), 2, time.Time{}) }),
 	} {
 		all := []number{0, 1, 2}
 		h := history{

@@ -71,7 +71,7 @@ type recordLine struct {
 	Outcome string
 }
 
-func (r *recordLine) place() place { return place{r.Partition, r.Offset} }
+func (r *recordLine) place() place { return placeAt(r.Partition, r.Offset) }
 
 // order returns the number of the order, or noOrder.
 func (r *recordLine) order() number {
@@ -126,7 +126,7 @@ func (p *pipeline) send(ctx context.Context, node int, method, path string, body
 	n := p.cluster.nodes[node]
 	req, err := http.NewRequestWithContext(ctx, method, "http://"+n.http+path, bytes.NewReader(encoded))
 	if err != nil {
-		p.ledger.violate("%s %s: %v", method, path, err)
+		p.ledger.Violate("%s %s: %v", method, path, err)
 		return nil, rejected
 	}
 
@@ -148,7 +148,7 @@ func (p *pipeline) send(ctx context.Context, node int, method, path string, body
 
 	f := told(n.name, response.Status, text)
 	if f.kind == garbled || (f.outcome == "refused" && response.StatusCode != http.StatusConflict) {
-		p.ledger.violate("%s %.60s: %v", method, path, f)
+		p.ledger.Violate("%s %.60s: %v", method, path, f)
 	}
 	if f.outcome == "retry" || f.outcome == "refused" {
 		return nil, rejected
@@ -169,7 +169,7 @@ func (p *pipeline) request(ctx context.Context, node int, method, path string, b
 	}
 	if result != nil {
 		if err := json.Unmarshal(text, result); err != nil {
-			p.ledger.violate("%s %.60s: %v", method, path, err)
+			p.ledger.Violate("%s %.60s: %v", method, path, err)
 			return nothing
 		}
 	}
@@ -205,7 +205,7 @@ func (p *pipeline) join(ctx context.Context, node int, path string, each func(*r
 		if line.Error == nil {
 			each(&line)
 		} else if !strings.Contains(*line.Error, "stopping") {
-			p.ledger.violate("%s on %s ended: %s: %s", path, nodeName(node), line.Outcome, *line.Error)
+			p.ledger.Violate("%s on %s ended: %s: %s", path, nodeName(node), line.Outcome, *line.Error)
 		}
 	}
 }
@@ -230,7 +230,7 @@ func (p *pipeline) watchGroup(ctx context.Context) {
 		var group struct{ Partitions []recordLine }
 		p.request(ctx, node, http.MethodGet, groupPath, nil, &group)
 		for _, at := range group.Partitions {
-			p.ledger.described(place{at.Partition, max(at.Offset, 0)})
+			p.ledger.described(placeAt(at.Partition, max(at.Offset, 0)))
 		}
 	}
 }

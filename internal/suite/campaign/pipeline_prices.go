@@ -97,7 +97,7 @@ func (p *pipeline) writePrices(ctx context.Context, rng *rand.Rand) {
 			err = p.putPrice(ctx, node, l, price{fmt.Sprint("k", rng.IntN(30)), strconv.Itoa(i)}, rng.IntN(6))
 		}
 		if err != nil {
-			p.ledger.violate("%s: %v", pricesTopic, err)
+			p.ledger.Violate("%s: %v", pricesTopic, err)
 		}
 	}
 }

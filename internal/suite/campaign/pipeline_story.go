@@ -4,11 +4,9 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net/http"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 )
@@ -102,7 +100,7 @@ func (r pipelineRun) setUp(ctx context.Context) error {
 	do := func(method, path, query string, body any) {
 		pending.Go(func() {
 			if r.p.request(ctx, 0, method, fmt.Sprintf("%s?timeout=%v%s", path, pipelineBound, query), body, nil) != acked {
-				r.p.ledger.violate("%s %s failed", method, path)
+				r.p.ledger.Violate("%s %s failed", method, path)
 			}
 		})
 	}
@@ -126,8 +124,8 @@ func (r pipelineRun) until(ctx context.Context, missing func(context.Context) st
 	for {
 		what := missing(ctx)
 		r.p.ledger.compare()
-		if violations := r.p.ledger.found(); len(violations) > 0 {
-			return errors.New(strings.Join(violations, "\n"))
+		if err := r.p.ledger.Err(); err != nil {
+			return err
 		}
 		if what == "" {
 			return nil

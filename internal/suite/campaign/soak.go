@@ -51,10 +51,9 @@ func (c *campaign) soak(ctx context.Context) error {
 			}
 		}
 
-		sums, violations := c.ledger.sums()
-		fmt.Printf("%s %d acknowledged\n", line, sums.Acked)
-		if len(violations) > 0 {
-			return errors.New(strings.Join(violations, "\n"))
+		fmt.Printf("%s %d acknowledged\n", line, c.ledger.Counts().Acked)
+		if err := c.ledger.Err(); err != nil {
+			return err
 		}
 	}
 

@@ -85,15 +85,15 @@ func (c *campaign) inGoodOrder(ctx context.Context, name string, stopping []stri
 func (c *campaign) stepIn(ctx context.Context, p phase, f func(ctx context.Context) error) error {
 	name := p.name
 	c.ledger.begin(p)
-	before, _ := c.ledger.sums()
-	c.ledger.markPauses()
+	before := c.ledger.sums()
+	c.ledger.MarkPauses()
 
 	begun := time.Now()
 	err := f(ctx)
 	took := time.Since(begun)
 
-	pauses := c.ledger.longestPauses()
-	after, violations := c.ledger.sums()
+	pauses := c.ledger.LongestPauses()
+	after := c.ledger.sums()
 	r := stepReport{
 		Story:    c.story,
 		Step:     name,
@@ -120,22 +120,30 @@ func (c *campaign) stepIn(ctx context.Context, p phase, f func(ctx context.Conte
 			return fmt.Errorf("%s: %w", name, err)
 		}
 	}
-	if len(violations) > 0 {
-		return fmt.Errorf("%s:\n%s", name, strings.Join(violations, "\n"))
+	if err := c.ledger.Err(); err != nil {
+		return fmt.Errorf("%s:\n%w", name, err)
 	}
 	return nil
 }
 
-func (c counts) since(before counts) counts {
-	return counts{
-		Sent:     c.Sent - before.Sent,
-		Acked:    c.Acked - before.Acked,
-		Rejected: c.Rejected - before.Rejected,
-		Refused:  c.Refused - before.Refused,
-		Unknown:  c.Unknown - before.Unknown,
-		Read:     c.Read - before.Read,
-		Lost:     c.Lost - before.Lost,
+// inMilliseconds writes durations, one for each partition.
+func inMilliseconds(all []time.Duration) string {
+	var words []string
+	for _, d := range all {
+		words = append(words, fmt.Sprint(d.Milliseconds()))
 	}
+	return strings.Join(words, " ")
+}
+
+func (c counts) since(before counts) counts {
+	c.Sent -= before.Sent
+	c.Acked -= before.Acked
+	c.Rejected -= before.Rejected
+	c.Refused -= before.Refused
+	c.Unknown -= before.Unknown
+	c.Read -= before.Read
+	c.Lost -= before.Lost
+	return c
 }
 
 func connections(n int64) string {

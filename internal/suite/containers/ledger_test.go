@@ -6,15 +6,18 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele/internal/testkit/ledger"
 )
 
 const ledgerTopic = "ledger"
@@ -36,29 +39,17 @@ const (
 	restartPause = failoverPause + 5*time.Second
 )
 
-// A ledger writes numbered records to one partition through each founder, and remembers the results.
-// It sends no record twice, so any repetition is the cluster's.
-type ledger struct {
-	api  *api
-	stop func() // returns when the writers have ended
-
-	mu struct {
-		sync.Mutex
-		acks    []ack           // in the order of their responses
-		unknown map[string]bool // the values that may have been appended
-	}
-}
-
-// An ack is an acknowledged record.
-type ack struct {
-	node   string
-	value  string
-	offset int
-	at     time.Time
+// A ledgerLoad writes numbered records to one partition through each founder, and enters the results in
+// a ledger. It sends no record twice, so any repetition is the cluster's.
+type ledgerLoad struct {
+	*ledger.Ledger
+	api   *api
+	stop  func()          // returns when the writers have ended
+	acked [3]atomic.Int64 // by founder
 }
 
 // startLedger returns once a record has been acknowledged through each founder.
-func startLedger(t *testing.T, a *api) *ledger {
+func startLedger(t *testing.T, a *api) *ledgerLoad {
 	eventually(t, "the ledger's topic exists", func() error {
 		_, err := a.call("a", "POST", "/topics/"+ledgerTopic, `{"partitions": 1, "replicas": 3}`)
 		if hasStatus(err, 409) {
@@ -67,13 +58,11 @@ func startLedger(t *testing.T, a *api) *ledger {
 		return err
 	})
 
-	l := &ledger{api: a}
-	l.mu.unknown = map[string]bool{}
-
+	l := &ledgerLoad{Ledger: ledger.New(1), api: a}
 	var writers sync.WaitGroup
 	done := make(chan struct{})
-	for _, node := range founders {
-		writers.Go(func() { l.write(node, done) })
+	for i, node := range founders {
+		writers.Go(func() { l.write(i, node, done) })
 	}
 	l.stop = sync.OnceFunc(func() {
 		close(done)
@@ -86,56 +75,44 @@ func startLedger(t *testing.T, a *api) *ledger {
 	return l
 }
 
-func (l *ledger) write(node string, done <-chan struct{}) {
-	for n := 0; ; n++ {
+func (l *ledgerLoad) write(writer int, node string, done <-chan struct{}) {
+	for {
 		select {
 		case <-done:
 			return
 		case <-time.After(25 * time.Millisecond):
 		}
 
-		value := fmt.Sprint(node, "-", n)
-		result, err := l.api.call(node, "POST", "/topics/"+ledgerTopic+"/records?partition=0", value)
+		n := l.Issue(1)[0]
+		result, err := l.api.call(node, "POST", "/topics/"+ledgerTopic+"/records?partition=0", fmt.Sprint(n))
 		if refusal, ok := errors.AsType[*statusError](err); ok {
 			var failed struct{ Results string }
 			_ = json.Unmarshal([]byte(refusal.body), &failed) // without results, the outcome counts as unknown
 			result = failed.Results
 		}
-		l.record(node, value, result, err)
+
+		var at ledger.Place
+		if _, unparsed := fmt.Sscanf(result, "ok 1 0 %d", &at.Offset); err == nil && unparsed == nil {
+			l.Acknowledge(writer, n, at)
+			l.acked[writer].Add(1)
+		} else if strings.HasPrefix(result, "retry ") || strings.HasPrefix(result, "refused ") {
+			l.Reject(n)
+		}
 	}
-}
-
-func (l *ledger) record(node, value, result string, err error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-
-	var offset int
-	if _, unparsed := fmt.Sscanf(result, "ok 1 0 %d", &offset); err == nil && unparsed == nil {
-		l.mu.acks = append(l.mu.acks, ack{node, value, offset, time.Now()})
-	} else if !strings.HasPrefix(result, "retry ") && !strings.HasPrefix(result, "refused ") {
-		l.mu.unknown[value] = true
-	}
-}
-
-func (l *ledger) acks() []ack {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.mu.acks
 }
 
 // waitForWrites waits until twenty more records have been acknowledged through each of the nodes.
-func (l *ledger) waitForWrites(t *testing.T, nodes ...string) {
+func (l *ledgerLoad) waitForWrites(t *testing.T, nodes ...string) {
 	t.Helper()
-	before := len(l.acks())
+	var before []int64
+	for i := range l.acked {
+		before = append(before, l.acked[i].Load())
+	}
+
 	for _, node := range nodes {
+		i := slices.Index(founders, node)
 		eventually(t, node+" accepts writes", func() error {
-			count := 0
-			for _, a := range l.acks()[before:] {
-				if a.node == node {
-					count++
-				}
-			}
-			if count < 20 {
+			if count := l.acked[i].Load() - before[i]; count < 20 {
 				return fmt.Errorf("%d were acknowledged", count)
 			}
 			return nil
@@ -145,46 +122,42 @@ func (l *ledger) waitForWrites(t *testing.T, nodes ...string) {
 
 // during runs a step, and checks the longest time in which no node acknowledged a write. That time
 // is counted from the start of the step until all of the nodes accept writes after it.
-func (l *ledger) during(t *testing.T, what string, bound time.Duration, nodes []string, step func()) {
+func (l *ledgerLoad) during(t *testing.T, what string, bound time.Duration, nodes []string, step func()) {
 	t.Helper()
-	last := time.Now()
-	before := len(l.acks())
+	l.MarkPauses()
 	step()
 	l.waitForWrites(t, nodes...)
 
-	var longest time.Duration
-	for _, a := range l.acks()[before:] {
-		longest = max(longest, a.at.Sub(last))
-		last = a.at
-	}
+	longest := l.LongestPauses()[0]
 	t.Logf("%s: writes paused for %v, of at most %v", what, longest.Round(time.Millisecond), bound)
 	assert.LessOrEqual(t, longest, bound, "the pause in writes: %s", what)
 }
 
 // resumes checks the pause in a cluster whose containers have all just been started.
-func (l *ledger) resumes(t *testing.T, what string) {
+func (l *ledgerLoad) resumes(t *testing.T, what string) {
 	t.Helper()
 	l.during(t, what, restartPause, founders, func() {})
 	l.api.waitInSync(t, founders...)
 }
 
 // verify stops the writers, and compares their results with what each of the nodes reads.
-func (l *ledger) verify(t *testing.T, nodes ...string) {
+func (l *ledgerLoad) verify(t *testing.T, nodes ...string) {
 	t.Helper()
 	l.stop()
+	end := l.AcknowledgedEnds()[0]
 	for _, node := range nodes {
 		var log []string
 		eventually(t, "the ledger is read through "+node, func() (err error) {
 			log, err = l.read(node)
 			return err
 		})
-		require.NoError(t, compare(l.acks(), l.mu.unknown, log), "through %s", node)
+		require.NoError(t, compare(l.Ledger, node, log, end))
 	}
-	t.Logf("%d acknowledged records are intact", len(l.acks()))
+	t.Logf("%d acknowledged records are intact", l.Counts().Acked)
 }
 
 // read returns the values of the partition's records. Their offsets are their indexes.
-func (l *ledger) read(node string) (log []string, _ error) {
+func (l *ledgerLoad) read(node string) (log []string, _ error) {
 	text, err := l.api.call(node, "GET", "/topics/"+ledgerTopic+"/records?partition=0&from=start", "")
 	if err != nil {
 		return nil, err
@@ -206,39 +179,28 @@ func (l *ledger) read(node string) (log []string, _ error) {
 	return log, nil
 }
 
-// compare returns an error if a record was lost, repeated or reordered, or appended although it failed.
-func compare(acks []ack, unknown map[string]bool, log []string) error {
-	allowed := maps.Clone(unknown)
-	next := map[string]int{}
-	for _, a := range acks {
-		if a.offset >= len(log) || log[a.offset] != a.value {
-			return fmt.Errorf("lost: %s is not at offset %d", a.value, a.offset)
+// compare enters all that was read through a node in the ledger, and returns the violations.
+// Each node must have the records below end.
+func compare(l *ledger.Ledger, node string, log []string, end int64) error {
+	for offset, value := range log {
+		n, _ := strconv.ParseUint(value, 10, 64)
+		if fmt.Sprint(n) != value {
+			return fmt.Errorf("damaged: %s has %q at offset %d", node, value, offset)
 		}
-		if a.offset < next[a.node] {
-			return fmt.Errorf("reordered: %s precedes an earlier record of its writer", a.value)
-		}
-		next[a.node] = a.offset
-		allowed[a.value] = true
+		l.Read(ledger.Number(n), ledger.Place{Offset: int64(offset)}, node)
 	}
 
-	for offset, value := range log {
-		if !allowed[value] {
-			return fmt.Errorf("repeated or failed: %s is at offset %d, and first at %d", value, offset, slices.Index(log, value))
-		}
-		delete(allowed, value)
+	if int64(len(log)) < end {
+		l.Violate("lost: %s has %d of %d records", node, len(log), end)
 	}
-	return nil
+	return l.Err()
 }
 
-func TestTheLedgerFindsEachKindOfDamage(t *testing.T) {
-	unknown := map[string]bool{"a-2": true}
-	acks := []ack{{node: "a", value: "a-0", offset: 0}, {node: "a", value: "a-1", offset: 1}}
-	require.NoError(t, compare(acks, unknown, []string{"a-0", "a-1"}))
-	require.NoError(t, compare(acks, unknown, []string{"a-0", "a-1", "a-2"}))
-
-	require.ErrorContains(t, compare(acks, unknown, []string{"a-0"}), "lost")
-	require.ErrorContains(t, compare(acks, unknown, []string{"a-0", "a-2"}), "lost")
-	require.ErrorContains(t, compare(acks, unknown, []string{"a-0", "a-1", "a-1"}), "repeated")
-	require.ErrorContains(t, compare(acks, unknown, []string{"a-0", "a-1", "a-3"}), "failed")
-	require.ErrorContains(t, compare([]ack{acks[1], acks[0]}, unknown, []string{"a-0", "a-1"}), "reordered")
+func TestEachNodeMustHaveEveryRecord(t *testing.T) {
+	l := ledger.New(1)
+	l.Issue(2)
+	require.NoError(t, compare(l, "a", []string{"0", "1"}, 2))
+	require.ErrorContains(t, compare(l, "b", []string{"0", "01"}, 2), "damaged")
+	require.ErrorContains(t, compare(l, "b", []string{"0"}, 2), "lost")
+	require.ErrorContains(t, compare(l, "c", []string{"0", "1", "1"}, 2), "read twice")
 }

@@ -59,7 +59,7 @@ func newProject(t *testing.T) *project {
 }
 
 // start starts the cluster, and a ledger on it.
-func (p *project) start() *ledger {
+func (p *project) start() *ledgerLoad {
 	p.up()
 	p.token = p.exec("a", "cat", "/secrets/token")
 	p.waitHealthy(founders...)
@@ -147,7 +147,7 @@ func (p *project) placeOrder(id string, nodes ...string) {
 }
 
 // finish checks that the nodes serve the example, and have the ledger's records.
-func (p *project) finish(l *ledger, nodes ...string) {
+func (p *project) finish(l *ledgerLoad, nodes ...string) {
 	p.t.Helper()
 	p.waitHealthy(nodes...)
 	p.placeOrder("last", nodes...)

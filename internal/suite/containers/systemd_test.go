@@ -147,7 +147,7 @@ func (s *site) install() {
 	}
 }
 
-func (s *site) crashLeader(l *ledger) {
+func (s *site) crashLeader(l *ledgerLoad) {
 	leader := s.leader(s.t)
 	l.during(s.t, "the leader crashes", failoverPause, founders, func() {
 		s.shell(leader, "systemctl kill --signal KILL stele")
@@ -157,14 +157,14 @@ func (s *site) crashLeader(l *ledger) {
 }
 
 // hangUp sends c the signal with which other services are asked to reload.
-func (s *site) hangUp(l *ledger) {
+func (s *site) hangUp(l *ledgerLoad) {
 	process := s.property("c", "MainPID")
 	l.during(s.t, "a hangup", plannedPause, founders, func() { s.shell("c", "systemctl kill --signal HUP stele") })
 	require.Equal(s.t, process, s.property("c", "MainPID"))
 }
 
 // stopWhileAnotherIsDown stops b, which must serve on until a is back.
-func (s *site) stopWhileAnotherIsDown(l *ledger) {
+func (s *site) stopWhileAnotherIsDown(l *ledgerLoad) {
 	t := s.t
 	l.during(t, "a stop that must wait", plannedPause, founders, func() {
 		s.shell("a", "systemctl stop stele")
@@ -187,7 +187,7 @@ func (s *site) stopWhileAnotherIsDown(l *ledger) {
 	})
 }
 
-func (s *site) rebootAll(l *ledger) {
+func (s *site) rebootAll(l *ledgerLoad) {
 	t := s.t
 	var reboots sync.WaitGroup
 	for _, node := range founders {
@@ -209,7 +209,7 @@ func (s *site) rebootAll(l *ledger) {
 }
 
 // remove decommissions c. It takes a fourth machine to hold the replicas of c.
-func (s *site) remove(l *ledger) {
+func (s *site) remove(l *ledgerLoad) {
 	t := s.t
 	s.shell("operator", s.instructions("To add a machine d"))
 	l.during(t, "d replaces c", plannedPause, others("c"), func() {

@@ -78,14 +78,8 @@ type bankCluster struct {
 
 // open starts nodes and their writers.
 func (c *bankCluster) open(nodes ...int) {
-	var opens []*rpc.Call
+	c.launch(nodes, func(p *process) *rpc.Call { return p.Go("BankNode.Open", bankFlaw, nil, nil) })
 	for _, i := range nodes {
-		c.nodes[i] = c.spawn(i)
-		opens = append(opens, c.nodes[i].Go("BankNode.Open", bankFlaw, nil, nil))
-	}
-
-	for k, i := range nodes {
-		require.NoError(c.t, c.finish(opens[k]))
 		p := c.nodes[i]
 		for range writersPerNode {
 			p.workers.Go(func() { c.write(p) })

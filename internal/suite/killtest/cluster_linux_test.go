@@ -15,9 +15,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/child"
 )
 
 // patience bounds each wait, so that a hang is reported with the nodes' logs.
@@ -35,7 +37,7 @@ type cluster struct {
 
 type process struct {
 	*rpc.Client
-	cmd     *exec.Cmd
+	*child.Process
 	resumed bool
 	workers sync.WaitGroup
 }
@@ -52,13 +54,6 @@ func newCluster(t *testing.T) *cluster {
 		c.peers = append(c.peers, stele.Peer{Name: fmt.Sprint("node-", i), Addr: listener.Addr().String()})
 		require.NoError(t, listener.Close())
 	}
-	t.Cleanup(func() {
-		for i := 0; i < len(c.nodes) && t.Failed(); i++ {
-			text, _ := os.ReadFile(c.logPath(i)) // absent if the node never ran
-			t.Logf("the log of node %d ends:\n%s", i, text[max(0, len(text)-8<<10):])
-		}
-	})
-	t.Cleanup(func() { c.kill(0, 1, 2) })
 	return c
 }
 
@@ -66,14 +61,7 @@ func (c *cluster) logPath(i int) string { return filepath.Join(c.dir, c.peers[i]
 
 // start starts nodes, waits until they have caught up, and puts load on them.
 func (c *cluster) start(nodes ...int) {
-	var opens []*rpc.Call
-	for _, i := range nodes {
-		c.nodes[i] = c.spawn(i)
-		opens = append(opens, c.nodes[i].Go("Node.Open", true, &c.nodes[i].resumed, nil))
-	}
-	for _, open := range opens {
-		require.NoError(c.t, c.finish(open))
-	}
+	c.launch(nodes, func(p *process) *rpc.Call { return p.Go("Node.Open", true, &p.resumed, nil) })
 	for _, i := range nodes {
 		p := c.nodes[i]
 		for _, topic := range registerTopics {
@@ -82,39 +70,47 @@ func (c *cluster) start(nodes ...int) {
 	}
 }
 
+// launch starts the processes of nodes, and waits for the calls that open them, which run concurrently.
+func (c *cluster) launch(nodes []int, open func(*process) *rpc.Call) {
+	var opens []*rpc.Call
+	for _, i := range nodes {
+		c.nodes[i] = c.spawn(i)
+		opens = append(opens, open(c.nodes[i]))
+	}
+	for _, call := range opens {
+		require.NoError(c.t, c.finish(call))
+	}
+}
+
 func (c *cluster) spawn(i int) *process {
 	program, err := os.Executable()
 	require.NoError(c.t, err)
 	text, err := json.Marshal(spec{i, c.dir, c.peers})
 	require.NoError(c.t, err)
-	log, err := os.OpenFile(c.logPath(i), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
-	require.NoError(c.t, err)
-	defer log.Close()
+
 	cmd := exec.Command(program)
 	cmd.Env = append(os.Environ(), specVariable+"="+string(text), "GORACE=halt_on_error=1")
-	cmd.Stderr, cmd.ExtraFiles = log, c.sockets[i:i+1]
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	cmd.ExtraFiles = c.sockets[i : i+1]
 	in, err := cmd.StdinPipe()
 	require.NoError(c.t, err)
 	out, err := cmd.StdoutPipe()
 	require.NoError(c.t, err)
-	require.NoError(c.t, cmd.Start())
-	return &process{Client: rpc.NewClient(pipes{out, in}), cmd: cmd}
+
+	p := child.StartIn(c.t, cmd, c.logPath(i))
+	c.t.Cleanup(func() { c.kill(i) }) // fails the test if the node has ended by itself
+	return &process{Client: rpc.NewClient(pipes{out, in}), Process: p}
 }
 
 // kill sends SIGKILL to those of the nodes that run, and waits for them.
 func (c *cluster) kill(nodes ...int) {
 	for _, i := range nodes {
 		if p := c.nodes[i]; p != nil {
-			_ = p.cmd.Process.Kill() // its status is checked below
+			_ = p.Signal(syscall.SIGKILL) // its status is checked below
 		}
 	}
 	for _, i := range nodes {
 		if p := c.nodes[i]; p != nil {
-			err := p.cmd.Wait()
-			if p.cmd.ProcessState.Sys().(syscall.WaitStatus).Signal() != syscall.SIGKILL {
-				c.t.Errorf("node %d ended by itself: %v", i, err)
-			}
+			assert.NoError(c.t, p.Kill())
 			p.workers.Wait()
 			c.nodes[i] = nil
 		}

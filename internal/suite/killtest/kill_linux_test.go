@@ -55,7 +55,7 @@ func TestStateUnderKillsAndPauses(t *testing.T) {
 	c.readAll(old.node)
 
 	old = c.awaitHolder()
-	paused := c.nodes[old.node].cmd.Process
+	paused := c.nodes[old.node]
 	require.NoError(t, paused.Signal(syscall.SIGSTOP))
 	time.Sleep(ttl + ttl/4)
 	c.awaitSuccessor(old)

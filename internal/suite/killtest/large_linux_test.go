@@ -78,13 +78,8 @@ type largeCluster struct {
 
 func (c *largeCluster) open(nodes ...int) {
 	copyRate := min(c.bytes/8, 64<<20) // so that a small copy can be interrupted too
-	var opens []*rpc.Call
+	c.launch(nodes, func(p *process) *rpc.Call { return p.Go("LargeNode.Open", copyRate, nil, nil) })
 	for _, i := range nodes {
-		c.nodes[i] = c.spawn(i)
-		opens = append(opens, c.nodes[i].Go("LargeNode.Open", copyRate, nil, nil))
-	}
-	for k, i := range nodes {
-		require.NoError(c.t, c.finish(opens[k]))
 		c.clients[i].Store(c.nodes[i].Client)
 	}
 }

@@ -186,8 +186,7 @@ func TestFourthProcess(t *testing.T) {
 	require.Regexp(t, `^d drains; partitions still to move: \d+\n(d .*\n)*d is out\n$`, out)
 	require.Contains(t, []int{-1, cmdline.ExitRemoved}, d.end(syscall.SIGKILL), "it finds out in a moment, if it was not killed before")
 	d.start() // it finds out again
-	_ = d.cmd.Wait()
-	require.Equal(t, cmdline.ExitRemoved, d.cmd.ProcessState.ExitCode())
+	require.Equal(t, cmdline.ExitRemoved, d.Wait())
 	require.NotContains(t, mustRun(t, "", "members", "-http", a.http), "\nd ")
 	check(b.http)
 

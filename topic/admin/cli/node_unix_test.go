@@ -30,11 +30,12 @@ func TestANodeSurvivesAClosedLogAndAHangup(t *testing.T) {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // no terminal, as under a supervisor
 	require.NoError(t, cmd.Start())
 
-	node := &process{t: t, name: "a", http: addrs[1], cmd: cmd}
+	node := &process{t: t, name: "a", http: addrs[1]}
 	node.waitReady()
 	require.NoError(t, cmd.Process.Signal(syscall.SIGHUP))
 	mustRun(t, "", "create", "-topic", "t", "-http", node.http)
-	require.Zero(t, node.end(syscall.SIGTERM))
+	require.NoError(t, cmd.Process.Signal(syscall.SIGTERM))
+	require.NoError(t, cmd.Wait())
 }
 
 func TestAClosedLogDoesNotHideTheExitStatusOfANode(t *testing.T) {

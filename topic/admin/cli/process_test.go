@@ -22,6 +22,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/internal/testkit/child"
 	"github.com/stelelog/stele/internal/testkit/freeport"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/platform"
@@ -39,8 +40,8 @@ type process struct {
 	flags []string
 	word  string // the command, "" for node
 	dir   string
-	cmd   *exec.Cmd
-	log   *os.File
+
+	*child.Process
 }
 
 // startProcesses starts nodes a, b and c.
@@ -70,29 +71,15 @@ func (p *process) start() {
 	platform.NeedUnix(p.t, "signals")
 	program, err := os.Executable()
 	require.NoError(p.t, err)
-	p.log, err = os.OpenFile(p.dir+".log", os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
-	require.NoError(p.t, err)
 	args := []string{cmp.Or(p.word, "node"), "-name", p.name, "-dir", p.dir}
 	if p.join != nil {
 		args = append(args, p.join...)
 	} else {
 		args = append(args, "-peers", p.peers)
 	}
-	p.cmd = exec.Command(program, append(args, p.flags...)...)
-	p.cmd.Env = append(os.Environ(), asProgram+"=1")
-	p.cmd.Stderr = p.log
-	require.NoError(p.t, p.cmd.Start())
-	p.t.Cleanup(func() {
-		if p.cmd.ProcessState == nil { // the test failed
-			_ = p.cmd.Process.Kill()
-			_ = p.cmd.Wait()
-		}
-		_ = p.log.Close()
-		if p.t.Failed() {
-			text, _ := os.ReadFile(p.log.Name())
-			p.t.Logf("the log of %s:\n%s", p.name, text)
-		}
-	})
+	cmd := exec.Command(program, append(args, p.flags...)...)
+	cmd.Env = append(os.Environ(), asProgram+"=1")
+	p.Process = child.StartIn(p.t, cmd, p.dir+".log")
 }
 
 func (p *process) waitReady() { p.waitAnswer(`"code":"ready"`) }
@@ -121,10 +108,8 @@ func (p *process) waitAnswer(want string) {
 
 // end sends a signal, waits, and returns the exit code.
 func (p *process) end(s os.Signal) int {
-	p.t.Helper()
-	require.NoError(p.t, p.cmd.Process.Signal(s))
-	_ = p.cmd.Wait() // says what the exit code says
-	return p.cmd.ProcessState.ExitCode()
+	_ = p.Signal(s) // it may have ended already, which the exit code shows
+	return p.Wait()
 }
 
 // Three processes: one that is written through is killed in the middle, and
@@ -188,11 +173,10 @@ func TestThreeProcesses(t *testing.T) {
 	require.Contains(t, status, "leader")
 
 	for _, p := range nodes {
-		require.NoError(t, p.cmd.Process.Signal(syscall.SIGTERM))
+		require.NoError(t, p.Signal(syscall.SIGTERM))
 	}
 	for _, p := range nodes {
-		_ = p.cmd.Wait()
-		require.Zero(t, p.cmd.ProcessState.ExitCode())
+		require.Zero(t, p.Wait())
 	}
 	exit, all := inspectJSON(t, a.dir, b.dir, c.dir)
 	require.Zero(t, exit)
@@ -246,9 +230,8 @@ func TestProcessEnds(t *testing.T) {
 	p := &process{t: t, name: "a", http: freeport.Addr(t), dir: filepath.Join(t.TempDir(), "a")}
 	p.peers = fmt.Sprintf("a=%s@%s", taken.Addr(), p.http)
 	p.start()
-	_ = p.cmd.Wait()
-	require.Equal(t, cmdline.ExitFailed, p.cmd.ProcessState.ExitCode())
-	text, err := os.ReadFile(p.log.Name())
+	require.Equal(t, cmdline.ExitFailed, p.Wait())
+	text, err := os.ReadFile(p.dir + ".log")
 	require.NoError(t, err)
 	require.Contains(t, string(text), "address already in use")
 

@@ -65,8 +65,7 @@ func TestOneProcessIsLeft(t *testing.T) {
 	require.Contains(t, errs, "stop its node first")
 	kill := func(nodes ...*process) {
 		for _, p := range nodes {
-			require.NoError(t, p.cmd.Process.Kill())
-			_ = p.cmd.Wait()
+			require.NoError(t, p.Kill())
 		}
 	}
 	kill(a, b)
@@ -152,9 +151,8 @@ func TestOneProcessIsLeft(t *testing.T) {
 
 	require.NoError(t, os.Rename(away, b.dir))
 	b.start()
-	_ = b.cmd.Wait() // it is fenced
-	require.Equal(t, cmdline.ExitFenced, b.cmd.ProcessState.ExitCode())
-	text, err := os.ReadFile(b.log.Name())
+	require.Equal(t, cmdline.ExitFenced, b.Wait())
+	text, err := os.ReadFile(b.dir + ".log")
 	require.NoError(t, err)
 	require.Contains(t, string(text), "fenced: the cluster moved to recovery epoch 1")
 	for _, did := range []string{"ended the hold of", "no hold was left of"} {
@@ -199,8 +197,7 @@ func TestPlanIsToBeApplied(t *testing.T) {
 	require.NotEmpty(t, lost)
 	require.NotEmpty(t, left)
 	for _, p := range nodes {
-		require.NoError(t, p.cmd.Process.Kill())
-		_ = p.cmd.Wait()
+		require.NoError(t, p.Kill())
 	}
 	require.NoError(t, os.RemoveAll(a.dir))
 
@@ -217,10 +214,9 @@ func TestPlanIsToBeApplied(t *testing.T) {
 	c.start()
 	for range 2 { // when it meets c, and at once
 		b.start()
-		_ = b.cmd.Wait()
-		require.Equal(t, cmdline.ExitApply, b.cmd.ProcessState.ExitCode())
+		require.Equal(t, cmdline.ExitApply, b.Wait())
 	}
-	text, err := os.ReadFile(b.log.Name())
+	text, err := os.ReadFile(b.dir + ".log")
 	require.NoError(t, err)
 	require.Regexp(t, `(?m)^cluster node: stele: not recovered: .*: apply plan [0-9a-f]{32} to it, and do not empty it.*\ncluster node: storage: .*: apply its plan [0-9a-f]{32}, and do not empty it`, string(text))
 	_, out, _ := runHere(t.Context(), nil, "inspect", b.dir)

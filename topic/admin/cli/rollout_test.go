@@ -251,12 +251,12 @@ func TestRollout(t *testing.T) {
 			serve(down)
 			require.Zero(t, down.end(syscall.SIGTERM))
 			serve(down, p)
-			require.NoError(t, p.cmd.Process.Signal(syscall.SIGTERM))
+			require.NoError(t, p.Signal(syscall.SIGTERM))
 			write(4e8, 20_000)
 			time.Sleep(10 * time.Second) // the watch and the load notice if p stops
 			require.True(t, p.get("/ready", nil), "it serves while its stop would cost the majority")
 			down.start()
-			require.NoError(t, p.cmd.Wait())
+			require.Zero(t, p.Wait())
 			passProbes(down)
 			serve(p)
 		} else {
@@ -307,9 +307,9 @@ func TestRollout(t *testing.T) {
 
 	// The set is deleted.
 	for _, p := range nodes {
-		require.NoError(t, p.cmd.Process.Signal(syscall.SIGTERM))
+		require.NoError(t, p.Signal(syscall.SIGTERM))
 	}
 	for _, p := range nodes {
-		require.NoError(t, p.cmd.Wait())
+		require.Zero(t, p.Wait())
 	}
 }

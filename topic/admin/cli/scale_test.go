@@ -35,7 +35,7 @@ func TestManyPartitions(t *testing.T) {
 	require.Equal(t, records, strings.Count(out, "\n"))
 	for _, n := range nodes {
 		if runtime.GOOS == "linux" {
-			open, err := os.ReadDir(filepath.Join("/proc", fmt.Sprint(n.cmd.Process.Pid), "fd"))
+			open, err := os.ReadDir(filepath.Join("/proc", fmt.Sprint(n.Pid()), "fd"))
 			require.NoError(t, err)
 			t.Logf("node %s has %d descriptors", n.name, len(open))
 			require.Less(t, len(open), 2000)

@@ -98,7 +98,7 @@ func TestSecuredProcess(t *testing.T) {
 		require.NotContains(t, errs, token)
 	}
 	require.Zero(t, p.end(os.Interrupt))
-	log, err := os.ReadFile(p.log.Name())
+	log, err := os.ReadFile(p.dir + ".log")
 	require.NoError(t, err)
 	require.NotContains(t, string(log), secret)
 	require.NotContains(t, string(log), token)
