@@ -3,7 +3,7 @@ package stele
 import (
 	"context"
 
-	enginegroup "github.com/stelelog/stele/internal/engine/group"
+	enginegroup "github.com/stelelog/stele/internal/feature/group"
 )
 
 // A Consumer is a member of a consumer group; see [Node.NewConsumer]. Run calls a handler for each

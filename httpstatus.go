@@ -5,8 +5,8 @@ import (
 	"net/http"
 	"slices"
 
+	"github.com/stelelog/stele/internal/feature/store/storeerr"
 	"github.com/stelelog/stele/internal/node/startup"
-	"github.com/stelelog/stele/internal/storeerr"
 	"github.com/stelelog/stele/metastore"
 )
 

@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"github.com/stelelog/stele/internal/adapter"
 	"github.com/stelelog/stele/internal/invariant"
+	"github.com/stelelog/stele/internal/node/adapter"
 	"github.com/stelelog/stele/membership"
 )
 

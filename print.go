@@ -3,7 +3,7 @@ package stele
 import (
 	"log/slog"
 
-	"github.com/stelelog/stele/internal/redact"
+	"github.com/stelelog/stele/internal/text/redact"
 )
 
 // String describes the fields that are set, without Secret or any private key.

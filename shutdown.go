@@ -11,13 +11,13 @@ import (
 
 	"github.com/stelelog/stele/internal/engine/producer"
 	"github.com/stelelog/stele/internal/engine/wire"
+	"github.com/stelelog/stele/internal/health/problem"
+	"github.com/stelelog/stele/internal/health/status"
 	"github.com/stelelog/stele/internal/node/crashes"
 	"github.com/stelelog/stele/internal/node/departure"
 	"github.com/stelelog/stele/internal/node/disposal"
 	"github.com/stelelog/stele/internal/node/insync"
 	"github.com/stelelog/stele/internal/notify"
-	"github.com/stelelog/stele/internal/problem"
-	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/raftlog"
 )
 

@@ -5,7 +5,7 @@ import (
 	"iter"
 	"time"
 
-	"github.com/stelelog/stele/internal/engine/scan"
+	"github.com/stelelog/stele/internal/feature/scan"
 )
 
 // TopicReaderConfig configures a TopicReader.

@@ -3,7 +3,7 @@ package stele
 import (
 	"context"
 
-	"github.com/stelelog/stele/internal/engine/txn"
+	"github.com/stelelog/stele/internal/feature/txn"
 )
 
 // TransactorConfig configures a Transactor. All fields are optional.

@@ -3,8 +3,8 @@ package membership
 import (
 	"slices"
 
-	"github.com/stelelog/stele/internal/standing"
-	"github.com/stelelog/stele/internal/units"
+	"github.com/stelelog/stele/internal/health/standing"
+	"github.com/stelelog/stele/internal/text/units"
 	"github.com/stelelog/stele/internal/zones"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"

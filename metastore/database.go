@@ -12,8 +12,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/leftover"
-	"github.com/stelelog/stele/internal/pebbledb"
+	"github.com/stelelog/stele/internal/disk/leftover"
+	"github.com/stelelog/stele/internal/disk/pebbledb"
 	"github.com/stelelog/stele/raftlog"
 )
 

@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"github.com/stelelog/stele/internal/codec"
-	"github.com/stelelog/stele/internal/shortage"
+	"github.com/stelelog/stele/internal/disk/shortage"
 	"github.com/stelelog/stele/raftlog"
 )
 

@@ -8,7 +8,7 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/shortage"
+	"github.com/stelelog/stele/internal/disk/shortage"
 )
 
 // DiskFullError rejects a proposal because the leader's free disk space is below the reserve, or

@@ -7,7 +7,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/proof"
+	"github.com/stelelog/stele/internal/disk/proof"
 	"github.com/stelelog/stele/storage"
 )
 

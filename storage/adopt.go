@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/stelelog/stele/internal/fsync"
+	"github.com/stelelog/stele/internal/disk/fsync"
 )
 
 // # Adoption

@@ -11,8 +11,8 @@ import (
 	"sync"
 	"syscall"
 
-	"github.com/stelelog/stele/internal/fsync"
-	"github.com/stelelog/stele/internal/sealed"
+	"github.com/stelelog/stele/internal/disk/fsync"
+	"github.com/stelelog/stele/internal/disk/sealed"
 )
 
 const (

@@ -7,8 +7,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/internal/proof"
-	"github.com/stelelog/stele/internal/proof/prooftest"
+	"github.com/stelelog/stele/internal/disk/proof"
+	"github.com/stelelog/stele/internal/disk/proof/prooftest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/storage"
 )

@@ -9,7 +9,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/stelelog/stele/internal/directio"
+	"github.com/stelelog/stele/internal/disk/directio"
 )
 
 // FS is the file system that a Store uses: Pebble's vfs.FS, which the metadata store shares,

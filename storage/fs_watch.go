@@ -6,7 +6,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/stelelog/stele/internal/filewatch"
+	"github.com/stelelog/stele/internal/disk/filewatch"
 )
 
 // Internals is not meant for hosts: it is exported only for the packages of this module.

@@ -6,7 +6,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/stelelog/stele/internal/shortage"
+	"github.com/stelelog/stele/internal/disk/shortage"
 )
 
 // handles is an LRU cache of open segment files, shared by all logs of a store. It is safe for

@@ -8,8 +8,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/stelelog/stele/internal/fsync"
-	"github.com/stelelog/stele/internal/sealed"
+	"github.com/stelelog/stele/internal/disk/fsync"
+	"github.com/stelelog/stele/internal/disk/sealed"
 )
 
 // A directory whose history contradicts a peer's is marked with <dir>/HALTED, a

@@ -9,8 +9,8 @@ import (
 	"io/fs"
 	"strconv"
 
-	"github.com/stelelog/stele/internal/fsync"
-	"github.com/stelelog/stele/internal/sealed"
+	"github.com/stelelog/stele/internal/disk/fsync"
+	"github.com/stelelog/stele/internal/disk/sealed"
 )
 
 // Identity identifies the node that owns a data directory. A new directory has only the nonce

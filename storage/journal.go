@@ -10,10 +10,10 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/codec"
-	"github.com/stelelog/stele/internal/directio"
-	"github.com/stelelog/stele/internal/fsync"
-	"github.com/stelelog/stele/internal/leftover"
-	"github.com/stelelog/stele/internal/shortage"
+	"github.com/stelelog/stele/internal/disk/directio"
+	"github.com/stelelog/stele/internal/disk/fsync"
+	"github.com/stelelog/stele/internal/disk/leftover"
+	"github.com/stelelog/stele/internal/disk/shortage"
 )
 
 const (

@@ -10,7 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/stelelog/stele/internal/codec"
-	"github.com/stelelog/stele/internal/shortage"
+	"github.com/stelelog/stele/internal/disk/shortage"
 )
 
 // referenceFlag is set in the stored kind of an entry that has a reference instead of data.

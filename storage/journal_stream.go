@@ -5,7 +5,7 @@ import (
 	"math"
 
 	"github.com/stelelog/stele/internal/codec"
-	"github.com/stelelog/stele/internal/directio"
+	"github.com/stelelog/stele/internal/disk/directio"
 )
 
 const (

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/stelelog/stele/internal/shortage"
+	"github.com/stelelog/stele/internal/disk/shortage"
 )
 
 // Log is the partition log of one replica. Readers see only committed and applied entries, so it

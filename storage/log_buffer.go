@@ -6,7 +6,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/stelelog/stele/internal/directio"
+	"github.com/stelelog/stele/internal/disk/directio"
 )
 
 const (

@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele/internal/codec"
-	"github.com/stelelog/stele/internal/sealed"
+	"github.com/stelelog/stele/internal/disk/sealed"
 )
 
 // EncodeWaypoints makes an index file of one waypoint, with good checksums.

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/stelelog/stele/internal/fsync"
+	"github.com/stelelog/stele/internal/disk/fsync"
 )
 
 // Appended frames reach their file in one of three ways. The journal has them

@@ -7,7 +7,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/stelelog/stele/internal/fsync"
+	"github.com/stelelog/stele/internal/disk/fsync"
 )
 
 // truncateTo truncates the log at pos: it removes later segments and snapshots and shortens the last

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/stelelog/stele/internal/directio"
+	"github.com/stelelog/stele/internal/disk/directio"
 )
 
 // A large entry can be written once instead of twice. Before it is committed, Prewrite puts

@@ -6,7 +6,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/stelelog/stele/internal/fsync"
+	"github.com/stelelog/stele/internal/disk/fsync"
 )
 
 // Directories that must not be served are moved to quarantine, where only destroy.go deletes

@@ -5,7 +5,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/stelelog/stele/internal/sealed"
+	"github.com/stelelog/stele/internal/disk/sealed"
 )
 
 // The REASON file records why a directory was quarantined. It is a sealed text (see

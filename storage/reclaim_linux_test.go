@@ -12,7 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/internal/fsync"
+	"github.com/stelelog/stele/internal/disk/fsync"
 )
 
 const largeFile = 3 * reclaimStep

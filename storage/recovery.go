@@ -8,8 +8,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/fsync"
-	"github.com/stelelog/stele/internal/leftover"
+	"github.com/stelelog/stele/internal/disk/fsync"
+	"github.com/stelelog/stele/internal/disk/leftover"
 )
 
 // # Crash recovery

@@ -5,7 +5,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/stelelog/stele/internal/fsync"
+	"github.com/stelelog/stele/internal/disk/fsync"
 )
 
 // The directory of a removed member can join its cluster again as a new member. It keeps its

@@ -13,8 +13,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/fsync"
-	"github.com/stelelog/stele/internal/shortage"
+	"github.com/stelelog/stele/internal/disk/fsync"
+	"github.com/stelelog/stele/internal/disk/shortage"
 )
 
 // The reserve is disk space kept for the node's own needs. Half of it is held in ballast files,

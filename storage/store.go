@@ -9,7 +9,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/filewatch"
+	"github.com/stelelog/stele/internal/disk/filewatch"
 	"github.com/stelelog/stele/internal/zapslog"
 )
 

@@ -8,7 +8,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/fsync"
+	"github.com/stelelog/stele/internal/disk/fsync"
 )
 
 // # Synced end: <dir>/SYNCED

@@ -3,9 +3,9 @@ package topic
 import (
 	"fmt"
 
-	"github.com/stelelog/stele/internal/problem"
-	"github.com/stelelog/stele/internal/quote"
+	"github.com/stelelog/stele/internal/health/problem"
 	"github.com/stelelog/stele/internal/reserved"
+	"github.com/stelelog/stele/internal/text/quote"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 )

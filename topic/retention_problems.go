@@ -3,7 +3,7 @@ package topic
 import (
 	"fmt"
 
-	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/health/problem"
 )
 
 // cleanupProblem returns what keeps a partition that this node leads from removing records, if anything does.

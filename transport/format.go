@@ -9,7 +9,7 @@ import (
 	"math"
 	"time"
 
-	"github.com/stelelog/stele/internal/quiet"
+	"github.com/stelelog/stele/internal/network/quiet"
 
 	"github.com/stelelog/stele/internal/codec"
 )

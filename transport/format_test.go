@@ -17,7 +17,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/internal/quiet"
+	"github.com/stelelog/stele/internal/network/quiet"
 )
 
 var rewrite = flag.Bool("rewrite", false, "write the golden file anew")

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/stelelog/stele/internal/netaddr"
+	"github.com/stelelog/stele/internal/network/netaddr"
 )
 
 // Needs says what a node needs of one Call, and takes the transport's reports about it. A transport may ignore all of

@@ -6,9 +6,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/internal/netaddr"
-	"github.com/stelelog/stele/internal/quiet"
-	"github.com/stelelog/stele/internal/slowpath"
+	"github.com/stelelog/stele/internal/network/netaddr"
+	"github.com/stelelog/stele/internal/network/quiet"
+	"github.com/stelelog/stele/internal/network/slowpath"
 	"github.com/stelelog/stele/transport"
 )
 

@@ -13,7 +13,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/quiet"
+	"github.com/stelelog/stele/internal/network/quiet"
 )
 
 // TCP is a Transport over TCP, or over the connections of a custom Dialer and Listener. Each

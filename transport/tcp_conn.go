@@ -11,7 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/stelelog/stele/internal/quiet"
+	"github.com/stelelog/stele/internal/network/quiet"
 )
 
 const (

@@ -8,9 +8,9 @@ import (
 	"os"
 	"time"
 
-	"github.com/stelelog/stele/internal/netaddr"
+	"github.com/stelelog/stele/internal/network/netaddr"
+	"github.com/stelelog/stele/internal/network/slowpath"
 	"github.com/stelelog/stele/internal/notify"
-	"github.com/stelelog/stele/internal/slowpath"
 )
 
 // A dial must leave a dead address soon, so that its callers go elsewhere and a line that returns is dialed afresh. It

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/stelelog/stele/internal/netaddr"
+	"github.com/stelelog/stele/internal/network/netaddr"
 )
 
 // A write returns long before its bytes arrive, so only the receiver of a frame knows whether they move. While a frame

@@ -5,11 +5,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/stelelog/stele/internal/quiet"
+	"github.com/stelelog/stele/internal/network/quiet"
 )
 
 // Pings every second cost a device on a metered link more than all its records, and those of a thousand clients cost a
-// member much of a core. While its client is quiet (see package internal/quiet), the dialer therefore sends quiet pings,
+// member much of a core. While its client is quiet (see package internal/network/quiet), the dialer therefore sends quiet pings,
 // which name a depth. The acceptor answers each at once with one of its own, and both then ping at the pace of that
 // depth. An ordinary ping of the dialer ends that. A release that does not know the depth takes the ping for an ordinary
 // one and never sends it, so a connection to that release stays as it is.

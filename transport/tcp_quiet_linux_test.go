@@ -8,7 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/internal/quiet"
+	"github.com/stelelog/stele/internal/network/quiet"
 )
 
 type quietClient struct {

@@ -13,7 +13,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/textfile"
+	"github.com/stelelog/stele/internal/text/textfile"
 )
 
 // TLS configures mutual TLS 1.3 or later between the nodes of a cluster. Each side presents a

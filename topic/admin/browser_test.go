@@ -19,7 +19,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/health/problem"
 	"github.com/stelelog/stele/internal/testkit/browser"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/archive"

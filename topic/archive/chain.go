@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/stelelog/stele/internal/engine/access/archiving"
+	"github.com/stelelog/stele/internal/feature/backup/archiving"
 )
 
 // A chainSpan names the full backup of point root, and the increments up to point last.

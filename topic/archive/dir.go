@@ -17,9 +17,9 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/stelelog/stele/internal/durable"
-	"github.com/stelelog/stele/internal/fileowner"
-	"github.com/stelelog/stele/internal/fsync"
+	"github.com/stelelog/stele/internal/disk/durable"
+	"github.com/stelelog/stele/internal/disk/fileowner"
+	"github.com/stelelog/stele/internal/disk/fsync"
 	"github.com/stelelog/stele/raftlog"
 )
 

@@ -9,7 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/internal/durable"
+	"github.com/stelelog/stele/internal/disk/durable"
 	"github.com/stelelog/stele/internal/testkit/platform"
 )
 

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
-	"github.com/stelelog/stele/internal/engine/access/archiving"
-	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/feature/backup/archiving"
+	"github.com/stelelog/stele/internal/health/problem"
 )
 
 // Data leaves the cluster's own history within twice Keep and a grace period of leaving the nodes. Nothing

@@ -10,7 +10,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/engine/access/archiving"
+	"github.com/stelelog/stele/internal/feature/backup/archiving"
 )
 
 // Release 0.4.0 ignored the path of a bucket's URL, so the histories that it wrote for such a URL are at the

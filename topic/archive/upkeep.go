@@ -14,7 +14,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/backoff"
-	"github.com/stelelog/stele/internal/engine/access/archiving"
+	"github.com/stelelog/stele/internal/feature/backup/archiving"
 )
 
 const (

@@ -16,10 +16,10 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/engine/ext"
-	"github.com/stelelog/stele/internal/engine/store/kvstate"
-	"github.com/stelelog/stele/internal/engine/store/rsm"
-	"github.com/stelelog/stele/internal/engine/store/schedulestate"
 	"github.com/stelelog/stele/internal/engine/wire"
+	"github.com/stelelog/stele/internal/feature/kv/kvstate"
+	"github.com/stelelog/stele/internal/feature/schedule/schedulestate"
+	"github.com/stelelog/stele/internal/feature/store/rsm"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/pipenet"
 	"github.com/stelelog/stele/internal/testkit/virtual"

@@ -5,7 +5,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/engine/store/leasestate"
+	"github.com/stelelog/stele/internal/feature/lease/leasestate"
 	"github.com/stelelog/stele/internal/since"
 )
 

@@ -3,7 +3,7 @@ package group
 import (
 	"time"
 
-	"github.com/stelelog/stele/internal/engine/deliver/consume"
+	"github.com/stelelog/stele/internal/feature/group/consume"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 )

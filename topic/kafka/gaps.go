@@ -8,7 +8,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/engine/ext"
-	"github.com/stelelog/stele/internal/engine/machine/groupstate"
+	"github.com/stelelog/stele/internal/feature/group/groupstate"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/storage"
 )

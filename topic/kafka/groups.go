@@ -9,7 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/engine/machine/groupstate"
+	"github.com/stelelog/stele/internal/feature/group/groupstate"
 )
 
 // This file handles the administration of groups, with Kafka or native members.

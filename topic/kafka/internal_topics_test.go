@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/engine/store/postponed"
+	"github.com/stelelog/stele/internal/feature/queue/postponed"
 	"github.com/stelelog/stele/topic/schedule"
 	"github.com/stelelog/stele/topic/state"
 )

@@ -13,7 +13,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/engine/machine/groupstate"
+	"github.com/stelelog/stele/internal/feature/group/groupstate"
 )
 
 // This file handles the requests of a group's members.

@@ -13,7 +13,7 @@ import (
 
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/engine/batch"
-	"github.com/stelelog/stele/internal/engine/deliver/deadletter"
+	"github.com/stelelog/stele/internal/feature/deliver/deadletter"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 )

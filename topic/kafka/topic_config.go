@@ -11,7 +11,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/engine/deliver/deadletter"
+	"github.com/stelelog/stele/internal/feature/deliver/deadletter"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic"
 )

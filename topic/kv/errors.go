@@ -4,7 +4,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/stelelog/stele/internal/storeerr"
+	"github.com/stelelog/stele/internal/feature/store/storeerr"
 	"github.com/stelelog/stele/raftlog"
 )
 

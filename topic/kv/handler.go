@@ -9,9 +9,9 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/codec"
-	jobs "github.com/stelelog/stele/internal/engine/deliver/job"
 	"github.com/stelelog/stele/internal/engine/lineage"
-	"github.com/stelelog/stele/internal/engine/store/kvstate"
+	"github.com/stelelog/stele/internal/feature/kv/kvstate"
+	jobs "github.com/stelelog/stele/internal/feature/queue/job"
 	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/topic/group"

@@ -5,9 +5,9 @@ import (
 	"context"
 	"iter"
 
-	"github.com/stelelog/stele/internal/engine/store/kvstate"
-	"github.com/stelelog/stele/internal/engine/store/pebblestore"
-	"github.com/stelelog/stele/internal/engine/store/stores"
+	"github.com/stelelog/stele/internal/feature/kv/kvstate"
+	"github.com/stelelog/stele/internal/feature/store/pebblestore"
+	"github.com/stelelog/stele/internal/feature/store/stores"
 	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/internal/since"
 )

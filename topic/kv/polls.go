@@ -4,7 +4,7 @@ import (
 	"context"
 	"sync"
 
-	"github.com/stelelog/stele/internal/engine/store/kvstate"
+	"github.com/stelelog/stele/internal/feature/kv/kvstate"
 )
 
 // pollsPerGroup is how many watchers of a group poll at once. A poll that is stuck looks like one whose keys do not

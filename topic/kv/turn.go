@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
-	"github.com/stelelog/stele/internal/engine/store/kvstate"
-	"github.com/stelelog/stele/internal/engine/store/stores"
+	"github.com/stelelog/stele/internal/feature/kv/kvstate"
+	"github.com/stelelog/stele/internal/feature/store/stores"
 	"github.com/stelelog/stele/internal/since"
 )
 

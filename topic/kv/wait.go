@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
-	"github.com/stelelog/stele/internal/engine/store/kvstate"
-	"github.com/stelelog/stele/internal/engine/store/stores"
 	"github.com/stelelog/stele/internal/engine/wire"
+	"github.com/stelelog/stele/internal/feature/kv/kvstate"
+	"github.com/stelelog/stele/internal/feature/store/stores"
 	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"

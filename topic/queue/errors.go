@@ -3,7 +3,7 @@ package queue
 import (
 	"errors"
 
-	"github.com/stelelog/stele/internal/engine/machine/queuestate"
+	"github.com/stelelog/stele/internal/feature/queue/queuestate"
 	"github.com/stelelog/stele/raftlog"
 )
 

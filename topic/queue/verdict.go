@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/stelelog/stele/internal/engine/deliver/job"
+	"github.com/stelelog/stele/internal/feature/queue/job"
 )
 
 // Permanent wraps the error of a handler so that the record is not retried. It

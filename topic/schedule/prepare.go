@@ -11,8 +11,8 @@ import (
 	"github.com/stelelog/stele/internal/engine/access"
 	"github.com/stelelog/stele/internal/engine/admit"
 	"github.com/stelelog/stele/internal/engine/clustertime"
-	"github.com/stelelog/stele/internal/engine/deliver/outbox"
-	"github.com/stelelog/stele/internal/engine/store/schedulestate"
+	"github.com/stelelog/stele/internal/feature/deliver/outbox"
+	"github.com/stelelog/stele/internal/feature/schedule/schedulestate"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic"
 )

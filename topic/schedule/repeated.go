@@ -3,8 +3,8 @@ package schedule
 import (
 	"context"
 
-	"github.com/stelelog/stele/internal/engine/store/schedulestate"
-	"github.com/stelelog/stele/internal/engine/store/stores"
+	"github.com/stelelog/stele/internal/feature/schedule/schedulestate"
+	"github.com/stelelog/stele/internal/feature/store/stores"
 )
 
 // changesNothing reports whether linearizable reads show that adding the items would leave the scheduler as it is.

@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/feature/schedule/recurring"
 	"github.com/stelelog/stele/internal/permit"
-	"github.com/stelelog/stele/internal/recurring"
 	"github.com/stelelog/stele/topic/schedule"
 )
 

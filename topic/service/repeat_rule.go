@@ -8,9 +8,9 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
-	"github.com/stelelog/stele/internal/engine/store/schedulestate"
+	"github.com/stelelog/stele/internal/feature/schedule/schedulestate"
+	"github.com/stelelog/stele/internal/health/problem"
 	"github.com/stelelog/stele/internal/permit"
-	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/topic/schedule"
 )
 

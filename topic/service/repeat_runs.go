@@ -10,9 +10,9 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/feature/schedule/recurring"
+	"github.com/stelelog/stele/internal/health/problem"
 	"github.com/stelelog/stele/internal/hostcall"
-	"github.com/stelelog/stele/internal/problem"
-	"github.com/stelelog/stele/internal/recurring"
 	"github.com/stelelog/stele/topic/kv"
 )
 

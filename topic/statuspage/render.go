@@ -7,8 +7,8 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/stelelog/stele/internal/status"
-	"github.com/stelelog/stele/internal/webpage"
+	"github.com/stelelog/stele/internal/command/webpage"
+	"github.com/stelelog/stele/internal/health/status"
 )
 
 var (

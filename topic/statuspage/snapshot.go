@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/internal/health/status"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 )

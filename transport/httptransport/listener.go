@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/stelelog/stele/internal/netaddr"
+	"github.com/stelelog/stele/internal/network/netaddr"
 )
 
 const (

@@ -16,7 +16,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/engine/admit"
-	"github.com/stelelog/stele/internal/engine/txn"
+	"github.com/stelelog/stele/internal/feature/txn"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/queue"

@@ -11,7 +11,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/stelelog/stele/internal/msglimit"
+	"github.com/stelelog/stele/internal/network/msglimit"
 	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"

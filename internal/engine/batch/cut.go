@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/stelelog/stele/internal/msglimit"
+	"github.com/stelelog/stele/internal/network/msglimit"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/record"
 )

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/engine/ext"
-	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/health/problem"
 	"github.com/stelelog/stele/storage"
 )
 

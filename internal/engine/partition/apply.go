@@ -4,10 +4,10 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/stelelog/stele/internal/disk/shortage"
 	"github.com/stelelog/stele/internal/engine/batch"
 	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/internal/notify"
-	"github.com/stelelog/stele/internal/shortage"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/record"

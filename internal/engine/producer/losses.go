@@ -9,8 +9,8 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/engine/wire"
-	"github.com/stelelog/stele/internal/labeled"
-	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/health/labeled"
+	"github.com/stelelog/stele/internal/health/problem"
 	"github.com/stelelog/stele/raftlog"
 )
 

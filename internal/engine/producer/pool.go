@@ -20,8 +20,8 @@ import (
 	"github.com/stelelog/stele/internal/engine/request"
 	"github.com/stelelog/stele/internal/engine/trace"
 	"github.com/stelelog/stele/internal/engine/wire"
-	"github.com/stelelog/stele/internal/labeled"
-	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/health/labeled"
+	"github.com/stelelog/stele/internal/health/problem"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 )

@@ -26,9 +26,9 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/engine/overload"
-	"github.com/stelelog/stele/internal/msglimit"
-	"github.com/stelelog/stele/internal/netaddr"
-	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/health/problem"
+	"github.com/stelelog/stele/internal/network/msglimit"
+	"github.com/stelelog/stele/internal/network/netaddr"
 )
 
 const (

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/stelelog/stele/internal/msglimit"
+	"github.com/stelelog/stele/internal/network/msglimit"
 	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/codec"
-	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/health/problem"
 )
 
 // The file is little-endian. Releases that do not know it leave it alone.

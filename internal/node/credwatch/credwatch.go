@@ -17,8 +17,8 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
-	"github.com/stelelog/stele/internal/problem"
-	"github.com/stelelog/stele/internal/textfile"
+	"github.com/stelelog/stele/internal/health/problem"
+	"github.com/stelelog/stele/internal/text/textfile"
 	"github.com/stelelog/stele/transport"
 )
 

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/stelelog/stele/internal/textfile"
+	"github.com/stelelog/stele/internal/text/textfile"
 )
 
 // An extraCredential is one that the transport does not present, such as the API's certificate.

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
-	"github.com/stelelog/stele/internal/exposure"
-	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/health/problem"
+	"github.com/stelelog/stele/internal/network/exposure"
 )
 
 // lookupRetry is the time between attempts to resolve a node's own name, which may be published after its start.

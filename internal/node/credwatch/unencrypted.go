@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/stelelog/stele/internal/clock"
-	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/health/problem"
 )
 
 // maxNamed bounds the peers that a problem names, since a member may have thousands of clients.

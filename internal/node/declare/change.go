@@ -6,7 +6,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/settingrecord"
+	"github.com/stelelog/stele/internal/feature/queue/settingrecord"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )

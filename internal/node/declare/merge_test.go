@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
-	"github.com/stelelog/stele/internal/settingrecord"
+	"github.com/stelelog/stele/internal/feature/queue/settingrecord"
 	"github.com/stelelog/stele/metastore"
 )
 

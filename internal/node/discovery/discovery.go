@@ -19,8 +19,8 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/hostcall"
+	"github.com/stelelog/stele/internal/network/slowpath"
 	"github.com/stelelog/stele/internal/notify"
-	"github.com/stelelog/stele/internal/slowpath"
 )
 
 const (

@@ -13,7 +13,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/stelelog/stele/internal/standing"
+	"github.com/stelelog/stele/internal/health/standing"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )

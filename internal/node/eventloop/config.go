@@ -3,7 +3,7 @@ package eventloop
 import (
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/health/problem"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"

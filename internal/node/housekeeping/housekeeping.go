@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
-	"github.com/stelelog/stele/internal/leftover"
-	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/disk/leftover"
+	"github.com/stelelog/stele/internal/health/problem"
 	"github.com/stelelog/stele/topic"
 )
 

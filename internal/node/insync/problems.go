@@ -4,7 +4,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/health/problem"
 )
 
 // maxReasons bounds the reasons that a reporter remembers.

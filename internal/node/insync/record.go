@@ -5,7 +5,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/stelelog/stele/internal/pebbledb"
+	"github.com/stelelog/stele/internal/disk/pebbledb"
 	"github.com/stelelog/stele/raftlog"
 )
 

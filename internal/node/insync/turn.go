@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
-	"github.com/stelelog/stele/internal/standing"
-	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/internal/health/standing"
+	"github.com/stelelog/stele/internal/health/status"
 	"github.com/stelelog/stele/raftlog"
 )
 

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"strconv"
 
-	"github.com/stelelog/stele/internal/sealed"
+	"github.com/stelelog/stele/internal/disk/sealed"
 	"github.com/stelelog/stele/storage"
 )
 

@@ -6,7 +6,7 @@ import (
 	"io"
 	"io/fs"
 
-	"github.com/stelelog/stele/internal/fsync"
+	"github.com/stelelog/stele/internal/disk/fsync"
 	"github.com/stelelog/stele/storage"
 )
 

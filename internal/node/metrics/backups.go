@@ -1,6 +1,6 @@
 package metrics
 
-import "github.com/stelelog/stele/internal/status"
+import "github.com/stelelog/stele/internal/health/status"
 
 // Backups covers the cluster's backups and its continuous archive. All members report the same.
 var Backups = Table[status.Backups]{

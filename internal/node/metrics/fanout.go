@@ -1,6 +1,6 @@
 package metrics
 
-import "github.com/stelelog/stele/internal/engine/fanout"
+import "github.com/stelelog/stele/internal/feature/fanout"
 
 // Fanout covers the attachments of the parent partitions that a node leads.
 var Fanout = Table[fanout.Stats]{

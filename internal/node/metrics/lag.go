@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
-	"github.com/stelelog/stele/internal/labeled"
-	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/internal/health/labeled"
+	"github.com/stelelog/stele/internal/health/status"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 )

@@ -1,6 +1,6 @@
 package metrics
 
-import "github.com/stelelog/stele/internal/status"
+import "github.com/stelelog/stele/internal/health/status"
 
 // Machines covers the state machines, key-value stores, leases and schedules that run on a node.
 var Machines = Table[[]status.Machine]{

@@ -1,6 +1,6 @@
 package metrics
 
-import "github.com/stelelog/stele/internal/status"
+import "github.com/stelelog/stele/internal/health/status"
 
 type mirrors = map[status.MirrorKey]status.Mirror
 

@@ -1,6 +1,6 @@
 package metrics
 
-import "github.com/stelelog/stele/internal/problem"
+import "github.com/stelelog/stele/internal/health/problem"
 
 // Problems counts the problems that a node knows. Every code has a series, so that its start and end can be seen.
 var Problems = Table[[]problem.Problem]{

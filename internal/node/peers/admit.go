@@ -4,8 +4,8 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/stelelog/stele/internal/health/status"
 	"github.com/stelelog/stele/internal/permit"
-	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/stelelog/stele/internal/netaddr"
+	"github.com/stelelog/stele/internal/network/netaddr"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/transport"
 )

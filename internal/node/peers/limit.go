@@ -8,8 +8,8 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
-	"github.com/stelelog/stele/internal/msglimit"
-	"github.com/stelelog/stele/internal/netaddr"
+	"github.com/stelelog/stele/internal/network/msglimit"
+	"github.com/stelelog/stele/internal/network/netaddr"
 	"github.com/stelelog/stele/transport"
 )
 

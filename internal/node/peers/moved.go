@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele/internal/clock"
-	"github.com/stelelog/stele/internal/netaddr"
+	"github.com/stelelog/stele/internal/network/netaddr"
 	"github.com/stelelog/stele/raftlog"
 )
 

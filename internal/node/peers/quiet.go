@@ -4,9 +4,9 @@ import (
 	"context"
 	"errors"
 
-	"github.com/stelelog/stele/internal/netaddr"
-	"github.com/stelelog/stele/internal/problem"
-	"github.com/stelelog/stele/internal/quiet"
+	"github.com/stelelog/stele/internal/health/problem"
+	"github.com/stelelog/stele/internal/network/netaddr"
+	"github.com/stelelog/stele/internal/network/quiet"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/transport"
 )

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/stelelog/stele/internal/msglimit"
+	"github.com/stelelog/stele/internal/network/msglimit"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/transport"
 )

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/stelelog/stele/internal/codec"
-	"github.com/stelelog/stele/internal/msglimit"
+	"github.com/stelelog/stele/internal/network/msglimit"
 	"github.com/stelelog/stele/raftlog"
 )
 

@@ -12,8 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/msglimit"
-	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/internal/health/status"
+	"github.com/stelelog/stele/internal/network/msglimit"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"

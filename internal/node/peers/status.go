@@ -3,7 +3,7 @@ package peers
 import (
 	"context"
 
-	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/internal/health/status"
 	"github.com/stelelog/stele/raftlog"
 )
 

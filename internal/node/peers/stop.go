@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
-	"github.com/stelelog/stele/internal/netaddr"
+	"github.com/stelelog/stele/internal/network/netaddr"
+	"github.com/stelelog/stele/internal/network/quiet"
 	"github.com/stelelog/stele/internal/notify"
-	"github.com/stelelog/stele/internal/quiet"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/transport"
 )

@@ -17,7 +17,7 @@ import (
 // orderedDurations lists the constants of different packages that must stay in order. Most are private, or in packages
 // that may not import each other, so neither can be derived from the other.
 var orderedDurations = []struct{ shorter, longer, reason string }{
-	{"internal/engine/queue.recallGrace", "internal/engine/access/archiving.recallTimeout",
+	{"internal/feature/queue.recallGrace", "internal/feature/backup/archiving.recallTimeout",
 		"jobs must be returned before the members freeze, also if a handler ignores its context"},
 	{"internal/engine/producer.DeliveryTimeout", "..closeTimeout",
 		"a node's close must leave its producers the time to deliver"},
@@ -27,7 +27,7 @@ var orderedDurations = []struct{ shorter, longer, reason string }{
 		"a write must learn that it is queued before it is sent again"},
 	{"transport.pauseReportEvery", "internal/engine/producer.FirstAttempt",
 		"a pause must restart the timeout of a write"},
-	{"transport.pauseReportEvery", "internal/engine/store/stores.firstAttempt",
+	{"transport.pauseReportEvery", "internal/feature/store/stores.firstAttempt",
 		"a pause must restart the timeout of a read"},
 	{"transport/httptransport.waitTimeout", "transport.DefaultDialTimeout",
 		"a peer must learn why it gets no connection"},
@@ -35,11 +35,11 @@ var orderedDurations = []struct{ shorter, longer, reason string }{
 		"an idle mirror must ask anew before its long poll ends"},
 	{"topic/mirror.reportEvery", "transport.quietIdleTimeout",
 		"an idle mirror must not pay for a handshake with each report"},
-	{"topic/mirror.reportEvery", "internal/engine/machine/mirrorstate.firstSave",
+	{"topic/mirror.reportEvery", "internal/feature/mirror/mirrorstate.firstSave",
 		"a new leader must have heard all senders before it saves their reports"},
-	{"topic/mirror.reportEvery", "internal/engine/machine/mirrorstate.silentAfter",
+	{"topic/mirror.reportEvery", "internal/feature/mirror/mirrorstate.silentAfter",
 		"a sender that reports must not count as silent"},
-	{"topic/backup.firstPause", "internal/engine/access/cut.MaxPause",
+	{"topic/backup.firstPause", "internal/feature/backup/cut.MaxPause",
 		"a partition refuses a longer pause"},
 }
 
@@ -49,7 +49,7 @@ func TestDurationsOfDifferentPackagesStayInOrder(t *testing.T) {
 	}
 
 	// Package transport imports netaddr, and its constant should show its value to users.
-	require.Equal(t, durationOf(t, "transport.DefaultCallTimeout"), durationOf(t, "internal/netaddr.defaultCallTimeout"))
+	require.Equal(t, durationOf(t, "transport.DefaultCallTimeout"), durationOf(t, "internal/network/netaddr.defaultCallTimeout"))
 }
 
 var timeUnits = strings.NewReplacer("time.Millisecond", "1e6", "time.Second", "1e9", "time.Minute", "60e9", "time.Hour", "3600e9")

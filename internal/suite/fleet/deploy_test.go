@@ -20,7 +20,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/internal/testkit/virtual"
-	"github.com/stelelog/stele/internal/units"
+	"github.com/stelelog/stele/internal/text/units"
 	"github.com/stelelog/stele/topic/kv"
 )
 

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"syscall"
 
-	"github.com/stelelog/stele/internal/directio"
+	"github.com/stelelog/stele/internal/disk/directio"
 )
 
 // SetDirect sets whether OpenDirect is supported. By default it is if the seed is

@@ -10,6 +10,6 @@ import (
 func Goroutines() int {
 	var dump bytes.Buffer
 	_ = pprof.Lookup("goroutine").WriteTo(&dump, 2) // a buffer does not fail
-	const idle = "]:\ngithub.com/stelelog/stele/internal/pebbledb.(*Guard).work("
+	const idle = "]:\ngithub.com/stelelog/stele/internal/disk/pebbledb.(*Guard).work("
 	return bytes.Count(dump.Bytes(), []byte("]:\n")) - bytes.Count(dump.Bytes(), []byte(idle))
 }

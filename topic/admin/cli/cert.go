@@ -10,9 +10,9 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"github.com/stelelog/stele/internal/certdir"
-	"github.com/stelelog/stele/internal/cmdline"
-	"github.com/stelelog/stele/internal/units"
+	"github.com/stelelog/stele/internal/command/certdir"
+	"github.com/stelelog/stele/internal/command/cmdline"
+	"github.com/stelelog/stele/internal/text/units"
 	"github.com/stelelog/stele/storage"
 )
 

@@ -13,7 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/internal/command/cmdline"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/platform"
 	"github.com/stelelog/stele/topic/kv"

@@ -10,7 +10,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/internal/command/cmdline"
 )
 
 const completionAbout = `

@@ -14,9 +14,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/internal/certdir"
-	"github.com/stelelog/stele/internal/cmdline"
-	"github.com/stelelog/stele/internal/daemon"
+	"github.com/stelelog/stele/internal/command/certdir"
+	"github.com/stelelog/stele/internal/command/cmdline"
+	"github.com/stelelog/stele/internal/command/daemon"
 	"github.com/stelelog/stele/internal/testkit/platform"
 )
 

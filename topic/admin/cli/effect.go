@@ -15,7 +15,7 @@ import (
 	"strings"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/internal/command/cmdline"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/admin/internal/client"
 )

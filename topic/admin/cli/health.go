@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/stelelog/stele/internal/cmdline"
-	"github.com/stelelog/stele/internal/quote"
+	"github.com/stelelog/stele/internal/command/cmdline"
+	"github.com/stelelog/stele/internal/text/quote"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/admin/internal/client"
 )

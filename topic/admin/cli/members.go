@@ -15,8 +15,8 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/clock"
-	"github.com/stelelog/stele/internal/cmdline"
-	"github.com/stelelog/stele/internal/daemon"
+	"github.com/stelelog/stele/internal/command/cmdline"
+	"github.com/stelelog/stele/internal/command/daemon"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/admin/internal/client"
 )

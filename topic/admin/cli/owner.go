@@ -8,7 +8,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/stelelog/stele/internal/fileowner"
+	"github.com/stelelog/stele/internal/disk/fileowner"
 	"github.com/stelelog/stele/storage"
 )
 

@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/internal/command/cmdline"
 )
 
 const salvageAbout = `

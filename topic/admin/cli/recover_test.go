@@ -20,8 +20,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/cmdline"
-	"github.com/stelelog/stele/internal/daemon"
+	"github.com/stelelog/stele/internal/command/cmdline"
+	"github.com/stelelog/stele/internal/command/daemon"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"

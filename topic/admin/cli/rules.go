@@ -7,8 +7,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/stelelog/stele/internal/cmdline"
-	"github.com/stelelog/stele/internal/daemon"
+	"github.com/stelelog/stele/internal/command/cmdline"
+	"github.com/stelelog/stele/internal/command/daemon"
 	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/topic/auth"
 )

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/stelelog/stele/internal/quote"
+	"github.com/stelelog/stele/internal/text/quote"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 )
 

@@ -9,7 +9,7 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/internal/command/cmdline"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/admin/internal/client"
 	"github.com/stelelog/stele/topic/admin/internal/server"

@@ -10,7 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/internal/cmdline"
+	"github.com/stelelog/stele/internal/command/cmdline"
 )
 
 func TestAChangeSucceedsAlthoughItsResponseIsUnreadable(t *testing.T) {

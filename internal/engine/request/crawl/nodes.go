@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/stelelog/stele/internal/netaddr"
+	"github.com/stelelog/stele/internal/network/netaddr"
 	"github.com/stelelog/stele/storage"
 )
 

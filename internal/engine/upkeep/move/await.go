@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/engine/local"
-	"github.com/stelelog/stele/internal/standing"
+	"github.com/stelelog/stele/internal/health/standing"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 )

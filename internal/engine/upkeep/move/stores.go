@@ -4,9 +4,9 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele/internal/engine/local"
+	"github.com/stelelog/stele/internal/health/standing"
+	"github.com/stelelog/stele/internal/health/status"
 	"github.com/stelelog/stele/internal/reserved"
-	"github.com/stelelog/stele/internal/standing"
-	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 )

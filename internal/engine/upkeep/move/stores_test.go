@@ -5,8 +5,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/internal/standing"
-	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/internal/health/standing"
+	"github.com/stelelog/stele/internal/health/status"
 )
 
 func TestMovesThatWaitForAStore(t *testing.T) {

@@ -1,7 +1,7 @@
 package move
 
 import (
-	"github.com/stelelog/stele/internal/standing"
+	"github.com/stelelog/stele/internal/health/standing"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 )

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/internal/health/status"
 	"github.com/stelelog/stele/raftlog"
 )
 

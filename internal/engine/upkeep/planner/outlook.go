@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/stelelog/stele/internal/status"
-	"github.com/stelelog/stele/internal/units"
+	"github.com/stelelog/stele/internal/health/status"
+	"github.com/stelelog/stele/internal/text/units"
 	"github.com/stelelog/stele/metastore"
 )
 

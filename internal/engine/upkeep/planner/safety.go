@@ -3,7 +3,7 @@ package planner
 import (
 	"slices"
 
-	"github.com/stelelog/stele/internal/standing"
+	"github.com/stelelog/stele/internal/health/standing"
 	"github.com/stelelog/stele/metastore"
 )
 

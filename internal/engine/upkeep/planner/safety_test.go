@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/engine/upkeep/move"
-	"github.com/stelelog/stele/internal/standing"
+	"github.com/stelelog/stele/internal/health/standing"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele/internal/engine/upkeep/move"
-	"github.com/stelelog/stele/internal/standing"
+	"github.com/stelelog/stele/internal/health/standing"
 	"github.com/stelelog/stele/raftlog"
 )
 

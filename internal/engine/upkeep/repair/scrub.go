@@ -12,8 +12,8 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/engine/local"
+	"github.com/stelelog/stele/internal/health/problem"
 	"github.com/stelelog/stele/internal/notify"
-	"github.com/stelelog/stele/internal/problem"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 )

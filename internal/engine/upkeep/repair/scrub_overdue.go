@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/engine/local"
-	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/health/problem"
 	"github.com/stelelog/stele/storage"
 )
 

@@ -9,9 +9,9 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/internal/engine/local"
-	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/health/problem"
 	"github.com/stelelog/stele/internal/reserved"
-	"github.com/stelelog/stele/internal/units"
+	"github.com/stelelog/stele/internal/text/units"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 )

@@ -14,7 +14,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/daemon"
+	"github.com/stelelog/stele/internal/command/daemon"
 	"github.com/stelelog/stele/internal/testkit/bucket"
 	"github.com/stelelog/stele/topic/admin"
 	"github.com/stelelog/stele/topic/archive"

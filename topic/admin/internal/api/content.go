@@ -11,7 +11,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/quote"
+	"github.com/stelelog/stele/internal/text/quote"
 )
 
 // A Page is a part of a listing. If Cursor is not empty, there may be more, even after a page

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/stelelog/stele/internal/quote"
+	"github.com/stelelog/stele/internal/text/quote"
 )
 
 // DryRun is the prefix of the path at which an operation only reports its Effect. It is no

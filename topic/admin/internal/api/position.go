@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/units"
+	"github.com/stelelog/stele/internal/text/units"
 )
 
 // ParseFrom reads start, end, an offset, an RFC 3339 time, or a time such as "1h ago".

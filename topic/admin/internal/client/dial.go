@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/stelelog/stele/internal/slowpath"
+	"github.com/stelelog/stele/internal/network/slowpath"
 )
 
 const (

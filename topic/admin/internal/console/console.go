@@ -21,8 +21,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/stelelog/stele/internal/units"
-	"github.com/stelelog/stele/internal/webpage"
+	"github.com/stelelog/stele/internal/command/webpage"
+	"github.com/stelelog/stele/internal/text/units"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/admin/internal/server"
 )

@@ -7,8 +7,8 @@ import (
 	"strings"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/health/status"
 	"github.com/stelelog/stele/internal/reserved"
-	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 )
 

@@ -3,7 +3,7 @@ package console
 import (
 	"strings"
 
-	"github.com/stelelog/stele/internal/problem"
+	"github.com/stelelog/stele/internal/health/problem"
 	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 )

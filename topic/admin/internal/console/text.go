@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/stelelog/stele/internal/quote"
-	"github.com/stelelog/stele/internal/units"
+	"github.com/stelelog/stele/internal/text/quote"
+	"github.com/stelelog/stele/internal/text/units"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 )
 

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/stelelog/stele/internal/quote"
+	"github.com/stelelog/stele/internal/text/quote"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 )
 

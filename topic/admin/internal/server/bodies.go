@@ -8,7 +8,7 @@ import (
 	"net/http"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/textfile"
+	"github.com/stelelog/stele/internal/text/textfile"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 )
 

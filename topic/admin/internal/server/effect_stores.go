@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/stelelog/stele/internal/quote"
+	"github.com/stelelog/stele/internal/text/quote"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/kv"
 )

@@ -7,7 +7,7 @@ import (
 	"io"
 	"time"
 
-	"github.com/stelelog/stele/internal/units"
+	"github.com/stelelog/stele/internal/text/units"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/auth"
 	"github.com/stelelog/stele/topic/kv"

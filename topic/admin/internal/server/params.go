@@ -18,8 +18,8 @@ import (
 	"time"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/textfile"
-	"github.com/stelelog/stele/internal/units"
+	"github.com/stelelog/stele/internal/text/textfile"
+	"github.com/stelelog/stele/internal/text/units"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 )
 

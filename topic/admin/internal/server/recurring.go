@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/feature/schedule/recurring"
 	"github.com/stelelog/stele/internal/permit"
-	"github.com/stelelog/stele/internal/recurring"
 	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/auth"

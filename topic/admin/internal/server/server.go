@@ -19,7 +19,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/engine/producer"
 	"github.com/stelelog/stele/internal/permit"
-	"github.com/stelelog/stele/internal/redact"
+	"github.com/stelelog/stele/internal/text/redact"
 )
 
 const (

@@ -11,8 +11,8 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/engine/access"
+	"github.com/stelelog/stele/internal/health/status"
 	"github.com/stelelog/stele/internal/reserved"
-	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/auth"
 	"github.com/stelelog/stele/topic/kv"
