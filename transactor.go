@@ -108,6 +108,10 @@ func (tx *Tx) Consumed(records ...ConsumerRecord) error { return tx.engine().Con
 // Repeating Commit never repeats the transaction. Commit first checks its topics with a linearizable
 // read, so it waits while the metadata has no leader.
 //
+// The records are written twice, without compression: to the coordinator, and then to their topics. All output of
+// a group passes through one coordinator. If a forced recovery loses log entries, a transaction can be delivered
+// in part or twice.
+//
 // A coordinator takes no more output for a partition that has 2 MiB undelivered, or for a topic that
 // has a third of what other topics leave. That topic's available partitions still get one transaction
 // at a time. Commit waits up to two seconds for buffer space before it returns ErrBacklogFull. In a

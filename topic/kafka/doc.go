@@ -95,8 +95,9 @@
 //
 // # Records
 //
-// max.message.bytes bounds a batch as it is sent. A response names each invalid record of a refused
-// batch. After 1,000 in one request, it names only the first of each batch.
+// max.message.bytes bounds a batch as it is sent. max.decompressed.message.bytes has no effect; the
+// topic's MaxRecordBytes bounds a record after decompression. A response names each invalid record of
+// a refused batch. After 1,000 in one request, it names only the first of each batch.
 //
 // A producer that a partition has forgotten, or whose topic was created again, continues at any
 // sequence number. A producer ID from another cluster is refused.

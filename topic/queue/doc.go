@@ -43,7 +43,7 @@
 // files.
 //
 // An unfinished job prevents this removal, and PartitionStatus.RetentionWaits then reports the wait. The log keeps
-// growing with each delivery.
+// growing with each delivery. Workers can still receive and acknowledge jobs when a disk is too full for producers.
 //
 // When a service that your handler calls is down, all jobs may fail at once. Each attempt of a postponed job can
 // then copy the job out of the store and back. Allow 700 MB on each replica for every 100 MB of postponed jobs that

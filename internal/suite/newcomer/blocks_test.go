@@ -21,7 +21,7 @@ var (
 )
 
 // paraphrased lists the pages whose reading program opens a real directory or socket, and so cannot be copied.
-var paraphrased = []string{"README.md", "docs/clients.md"}
+var paraphrased = []string{"README.md", "docs/network.md"}
 
 // A block that quotes a file is left to the tests of that file's package.
 func TestEveryReadingBlockOfTheManualIsCopied(t *testing.T) {

@@ -104,7 +104,7 @@ func TestAGrowingStoreKeepsUsefulWorkOnAverage(t *testing.T) {
 		capacity := int(slowDisks.diskBytes / recordBytes / 6)
 
 		// That holds only for the store's whole life. A later period also pays for the snapshots of earlier
-		// values, and one snapshot can take nearly all of the disk for seconds, as docs/overload.md says.
+		// values, and one snapshot can take nearly all of the disk for seconds, as Config.NoShedding says.
 		const offered, seconds = 6000, 36
 		l.limit(slowDisks)
 		useful := l.offer(offered, seconds)[success] / seconds

@@ -166,7 +166,7 @@ func checkVersion5(ctx context.Context, t *testing.T, node *stele.Node) {
 }
 
 // checkMessageIDs checks that PaymentsTopic recognizes its records. A full backup that was taken
-// after the topic grew does not restore those IDs; see docs/deduplication.md.
+// after the topic grew does not restore those IDs; see Producer.ProduceOnce.
 func checkMessageIDs(ctx context.Context, t *testing.T, node *stele.Node) {
 	p, err := node.NewProducer(stele.ProducerConfig{})
 	require.NoError(t, err)
