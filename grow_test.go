@@ -13,7 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/longtest"
 )
 
-// docs/lifecycle.md quotes the next function.
+// docs/cluster.md quotes the next function.
 
 // grow turns the single node in dirs[0] into one of three. The other directories are empty.
 func grow(ctx context.Context, dirs, addrs []string, secret []byte) (nodes []*stele.Node, _ error) {

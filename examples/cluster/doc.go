@@ -5,7 +5,7 @@
 //	go run ./examples/cluster node -name a    # likewise b and c, in two more terminals
 //	go run ./examples/cluster status
 //
-// docs/operations.md has the procedures, and explains the Dockerfile, the systemd unit and the
+// docs/cluster.md has the procedures. docs/deploy.md explains the Dockerfile, the systemd unit and the
 // StatefulSet in this directory. docs/fleet.md explains the Deployment. docs/recovery.md covers lost
 // majorities and the quarantine, and docs/reference.md lists all commands and flags.
 package main

@@ -1,4 +1,4 @@
-# Runs a three-node Stele cluster on Kubernetes, as a StatefulSet. docs/operations.md explains the settings.
+# Runs a three-node Stele cluster on Kubernetes, as a StatefulSet. docs/deploy.md explains the settings.
 #
 # Installing
 #

@@ -81,10 +81,12 @@ func (e *RuleError) Unwrap() error { return raftlog.ErrRefused }
 // allows taking jobs and joining groups. "backup" is view with the right to back up. "all" is every
 // operation but manage. Both backup and manage need the name *.
 //
-// "mirror" lets a user push to a topic with package mirror, under the user's own name only. The clients
-// of a user with such a rule see only the topics that the user has a right to.
+// "mirror" lets a user push to a topic with package mirror, under the user's own name only. That name
+// must be valid for a topic. Unless the user has "* describe", its clients see only the topics that it has a
+// right to, and Problems and ListGroups are denied.
 //
 // "none" takes all rights from a user, whatever the other lines say. It needs the user's whole name, and the name *.
+// It does not disconnect a user who has a certificate; only removing the certificate's authority does.
 //
 // A rule that is well-formed but can match nothing is accepted, and listed by [Rules.Mistakes].
 func ParseRules(text string) (*Rules, error) {

@@ -4,7 +4,7 @@ package problem
 // members are disposable, because a node that waits to join cannot know that.
 const MajorityLost = "Pause deploys and autoscaling, and do not stop a disposable node: its disk may hold the last copy of your data. " +
 	"If a new release crashes, restart the old image in place, on the same disks. " +
-	"\"A fleet without a majority\" in docs/recovery.md says how to save such disks and recover from them."
+	"\"A fleet without a majority\" in docs/fleet.md says how to save such disks and recover from them."
 
 // Kinds lists every kind, in the order of the manual.
 var Kinds = allKinds()

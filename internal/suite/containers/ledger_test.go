@@ -24,13 +24,13 @@ const ledgerTopic = "ledger"
 
 // The bounds on a pause in writes, from the manual.
 const (
-	// electionTimeout is the longest default in "Dead marking" of docs/lifecycle.md.
+	// electionTimeout is the longest default in "When a node fails" of docs/cluster.md.
 	electionTimeout = time.Second
 
 	// failoverPause allows for one split vote, and for a second to find the new leader.
 	failoverPause = 2*electionTimeout + time.Second
 
-	// plannedPause applies to "Rolling restart" of docs/operations.md and the other procedures there.
+	// plannedPause applies to "Rolling restart" of docs/cluster.md and the other procedures there.
 	// The leadership is transferred, so no writer waits as long as an election can take.
 	plannedPause = electionTimeout
 

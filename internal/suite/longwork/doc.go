@@ -6,7 +6,7 @@
 // again with each event, which recurs several times within that length.
 //
 // Each pair must give a correct result within three times the undisturbed length. The exceptions must be listed under
-// "Long operations" in docs/operations.md, and must finish once their event has stopped.
+// "Long operations" in docs/cluster.md, and must finish once their event has stopped.
 //
 // Most pairs are in the long suite. This command runs one of them, and logs its length:
 //

@@ -69,7 +69,7 @@ func TestTheListsNameOperationsAndEventsThatExist(t *testing.T) {
 
 // eventsInManual returns the sorted events that each row of the table names in its second cell.
 func eventsInManual(t *testing.T) map[string][]string {
-	page, err := os.ReadFile("../../../docs/operations.md")
+	page, err := os.ReadFile("../../../docs/cluster.md")
 	require.NoError(t, err)
 
 	_, section, _ := strings.Cut(string(page), "\n## Long operations\n")

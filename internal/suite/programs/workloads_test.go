@@ -388,7 +388,7 @@ func (p *program) restoreReplicas() {
 // a backup, such as a base of the archive whose node has crashed.
 func (p *program) insist(what string, call func(context.Context, *stele.Node) error) {
 	p.c.T.Helper()
-	const limit, backupHold = 3 * time.Minute, 5 * time.Minute // the latter is documented in backup.md
+	const limit, backupHold = 3 * time.Minute, 5 * time.Minute // the latter is documented at backup.Write
 	held := false
 	try := func() string {
 		ctx, cancel := context.WithTimeout(p.c.T.Context(), callWithin)

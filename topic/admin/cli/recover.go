@@ -33,7 +33,7 @@ stopped. Data that only the lost nodes had is gone. Each recovery has a number, 
 epoch. The command is refused while the cluster and every partition still have a majority.
 
 Stopping a disposable node may delete its disk. Before you stop one, pause deploys and read
-"A fleet without a majority" in docs/recovery.md.
+"A fleet without a majority" in docs/fleet.md.
 
 If all directories are on one machine, list them with -dirs. The command prints its plan and
 changes nothing. Add -yes to save the plan in a file and apply it to all directories.

@@ -10,7 +10,7 @@
 //
 // The path is the prefix of the objects' names. The parameter prefix, if any, follows it. For an S3 server that
 // refuses the SDK's checksums, add request_checksum_calculation=when_required. The server must support
-// conditional writes (If-None-Match), which Backblaze B2 does not.
+// conditional writes (If-None-Match), which Backblaze B2 does not. S3's directory buckets do not work either.
 //
 // Each SDK finds its credentials in its usual places; see https://gocloud.dev/howto/blob. They must allow
 // creating, reading, listing and deleting objects below the path. Until a request has succeeded, each failure makes

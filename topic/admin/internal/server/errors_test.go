@@ -39,7 +39,7 @@ func TestStatusOfEachCode(t *testing.T) {
 }
 
 func TestManualListsEveryErrorCode(t *testing.T) {
-	manual, err := os.ReadFile("../../../../docs/admin.md")
+	manual, err := os.ReadFile("../../../../docs/monitoring.md")
 	require.NoError(t, err)
 	for _, c := range errorClasses {
 		require.True(t, strings.Contains(string(manual), "`"+c.code+"`"), c.code)
