@@ -11,7 +11,6 @@ import (
 )
 
 // Events holds the callbacks through which a node reports changes. Any of them may be nil.
-// docs/metrics.md lists them.
 //
 // Callbacks run one at a time, in order. They may block and may call any method of the node.
 // Meanwhile, the node coalesces changes: it reports only the difference between the latest

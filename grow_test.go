@@ -47,6 +47,13 @@ func singleNodeDir(t *testing.T) string {
 	_, err = producer.Produce(ctx, "greetings", stele.Record{Value: []byte("hello")})
 	require.NoError(t, err)
 
+	consumer, err := node.NewConsumer(ctx, stele.ConsumerConfig{Group: "printers", Topics: []string{"greetings"}})
+	require.NoError(t, err)
+	_, err = consumer.Poll(ctx)
+	require.NoError(t, err)
+	require.NoError(t, consumer.Commit(ctx))
+	require.NoError(t, consumer.Close(ctx))
+
 	require.NoError(t, node.Shutdown(ctx))
 	return dir
 }
@@ -77,6 +84,14 @@ func TestTheManualGrowsASingleNode(t *testing.T) {
 	require.NoError(t, err)
 	require.True(t, view.Next())
 	require.Equal(t, "hello", string(view.Record().Value))
+
+	// The group's offsets have survived the loss of the first node too.
+	consumer, err := nodes[1].NewConsumer(ctx, stele.ConsumerConfig{Group: "printers", Topics: []string{"greetings"}})
+	require.NoError(t, err)
+	defer consumer.Close(ctx)
+	records, err := consumer.Poll(ctx)
+	require.NoError(t, err)
+	require.Equal(t, "again", string(records[0].Value))
 }
 
 func TestInitialMembersOnASingleNodesDirectorySayHowToGrow(t *testing.T) {

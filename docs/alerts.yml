@@ -1,5 +1,5 @@
 # Prometheus alert rules for Stele. The thresholds are starting points.
-# SteleProblem fires for every code in problems.md, with its severity, on members and clients, unless the problem is accepted.
+# SteleProblem fires for every code in reference/problems.md, with its severity, on members and clients, unless the problem is accepted.
 # The others cover what has none.
 # The labels job and namespace keep apart clusters of one name, such as staging and production. If yours differ in
 # another label, add it to each "by" and "on".

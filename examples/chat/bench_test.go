@@ -2,7 +2,7 @@
 
 package main
 
-// These benchmarks give the table "Many small streams" in docs/choosing.md:
+// These benchmarks give the table "Many small streams" in internal/bench/versus/results.md:
 //
 //	go test -tags integration ./examples/chat -run '^$' -bench . -benchtime 1x -count 3
 //

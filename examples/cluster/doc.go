@@ -7,5 +7,5 @@
 //
 // docs/cluster.md has the procedures. docs/deploy.md explains the Dockerfile, the systemd unit and the
 // StatefulSet in this directory. docs/fleet.md explains the Deployment. docs/recovery.md covers lost
-// majorities and the quarantine, and docs/reference.md lists all commands and flags.
+// majorities and the quarantine, and docs/reference/commands.md lists all commands and flags.
 package main

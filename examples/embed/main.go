@@ -1,4 +1,4 @@
-// Embed is the smallest program with a log of its own: one node, one topic.
+// Embed is the smallest program with a log of its own: one node, one topic and one consumer.
 package main
 
 import (
@@ -19,16 +19,18 @@ func main() {
 	check(err)
 	producer, err := node.NewProducer(stele.ProducerConfig{})
 	check(err)
-	pos, err := producer.Produce(ctx, "greetings", stele.Record{Value: []byte("hello")}) // synced on return
+	_, err = producer.Produce(ctx, "greetings", stele.Record{Value: []byte("hello")}) // synced on return
 	check(err)
-	reader, err := node.NewReader(ctx, stele.TopicPartition{Topic: "greetings"}, stele.FromOffset(pos[0].Offset))
+
+	consumer, err := node.NewConsumer(ctx, stele.ConsumerConfig{Group: "printers", Topics: []string{"greetings"}})
 	check(err)
-	defer reader.Close()
-	for record, err := range reader.Records(ctx) {
-		check(err)
+	defer consumer.Close(ctx)
+	records, err := consumer.Poll(ctx)
+	check(err)
+	for _, record := range records {
 		fmt.Printf("%d: %s\n", record.Offset, record.Value)
-		break // the loop would wait for the next record
 	}
+	check(consumer.Commit(ctx)) // the next run continues after these records
 }
 
 func check(err error) {

@@ -2,7 +2,7 @@
 // each scrape takes one snapshot per [Table] and derives the table's metrics from it.
 //
 // To add metrics, declare a Table over the feature's statistics, list it in the
-// root package's metrics.go and document it in docs/metrics.md.
+// root package's metrics.go and document it in docs/reference/metrics.md.
 package metrics
 
 import (

@@ -62,7 +62,7 @@ func (r *region) roundTrips(n *stele.Node, roundTrip time.Duration) map[string]f
 
 func TestTheManualGivesTheRoundTripsOfCalls(t *testing.T) {
 	longtest.SkipSlow(t)
-	page := string(must(os.ReadFile("../../../docs/performance.md")))
+	page := string(must(os.ReadFile("../../../docs/sizing.md")))
 	_, section, _ := strings.Cut(page, "\n## Distance\n")
 	section, _, _ = strings.Cut(section, "\n#")
 	rows := regexp.MustCompile("(?m)^\\| `(\\w+)`[^|]*\\| (.+) \\| (.+) \\| (.+) \\|$").FindAllStringSubmatch(section, -1)

@@ -35,7 +35,7 @@ const (
 	plannedPause = electionTimeout
 
 	// restartPause applies once the containers of a stopped cluster run again. It is a failover and
-	// ContactTimeout of docs/configuration.md, for which a ready node may lack a leader.
+	// ContactTimeout of docs/reference/settings.md, for which a ready node may lack a leader.
 	restartPause = failoverPause + 5*time.Second
 )
 

@@ -16,7 +16,7 @@ import (
 // TestMetricsTable ties the table used here to what a node exports.
 func TestAlertsUseExportedMetrics(t *testing.T) {
 	labels := map[string][]string{}
-	for _, row := range table(t, "docs/metrics.md", "Metric") {
+	for _, row := range table(t, "docs/reference/metrics.md", "Metric") {
 		if row[1] == "histogram" {
 			row[0] += "_bucket"
 		}

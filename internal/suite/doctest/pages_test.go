@@ -26,12 +26,16 @@ func read(t *testing.T, name string) string {
 	return string(text)
 }
 
-// pages returns the paths of the README and the manual.
+// pages returns the paths of the README, the manual and its references.
 func pages(t *testing.T) []string {
 	t.Helper()
-	names, err := fs.Glob(repo, "docs/*.md")
-	require.NoError(t, err)
-	require.NotEmpty(t, names)
+	var names []string
+	for _, pattern := range []string{"docs/*.md", "docs/reference/*.md"} {
+		found, err := fs.Glob(repo, pattern)
+		require.NoError(t, err)
+		require.NotEmpty(t, found, pattern)
+		names = append(names, found...)
+	}
 	return append(names, "README.md")
 }
 
@@ -99,7 +103,7 @@ func TestREADME(t *testing.T) {
 
 	index := read(t, "docs/README.md")
 	for _, page := range pages(t) {
-		if name := path.Base(page); name != "README.md" && !strings.Contains(index, "]("+name+")") {
+		if name := strings.TrimPrefix(page, "docs/"); name != "README.md" && !strings.Contains(index, "]("+name+")") {
 			t.Errorf("docs/README.md does not link to %s", page)
 		}
 	}

@@ -81,7 +81,7 @@ func working(ctx context.Context, node *watchedNode, out *console) error {
 
 // The following programs are paraphrases, because the originals use real files or create their own data.
 
-// greet is the README's first program.
+// greet writes a record and reads it back by its offset.
 func greet(ctx context.Context, node *watchedNode, out *console) error {
 	producer, err := node.NewProducer(stele.ProducerConfig{})
 	if err != nil {
