@@ -42,7 +42,7 @@ type ID struct {
 	Number uint64
 	// Revision tells messages apart if a deletion or a restore has reused their number. However, restoring the
 	// same backup twice reuses revisions too, so IDs can then repeat. For all such cases, see
-	// https://github.com/stelelog/stele/blob/main/docs/key-value.md#recovery-and-restore.
+	// https://github.com/stelelog/stele/blob/main/docs/backup.md#what-a-restore-brings-back.
 	Revision kv.Revision
 }
 

@@ -3,7 +3,7 @@
 # either manifest leaves the backup alone.
 #
 # Choose a storage class on different hardware from the data volumes. It must support hard links, and
-# user 1000 of every pod must be able to write to it. To use a bucket instead, see docs/archive.md.
+# user 1000 of every pod must be able to write to it. To use a bucket instead, see docs/backup.md.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:

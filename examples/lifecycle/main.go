@@ -1,6 +1,6 @@
 // Lifecycle takes nodes through their life in a cluster: bootstrap, join, promotion, dead
 // marking, the catch-up gate, quarantine, decommission and the refused return. It is the
-// program of docs/lifecycle.md.
+// program of docs/cluster.md.
 //
 //	go run ./examples/lifecycle
 //

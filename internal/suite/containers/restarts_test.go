@@ -65,7 +65,7 @@ func TestARollingUpgradeAndRollback(t *testing.T) {
 	t.Parallel()
 	p := newProject(t)
 
-	// docs/upgrading.md: a rollback needs the cluster version of the old release, and so a program that uses no newer feature.
+	// docs/deploy.md: a rollback needs the cluster version of the old release, and so a program that uses no newer feature.
 	releases := strings.TrimSpace(shipped(t, ".ci/releases"))
 	version := releases[strings.LastIndex(releases, ":")+1:]
 	p.edit("x-settings: &settings\n", "x-settings: &settings\n  STELE_MAX_VERSION: \""+version+"\"\n")

@@ -17,7 +17,7 @@ type object = map[string]any
 
 const apiAbout = "The API of package topic/admin, relative to the prefix at which it is mounted. x-access is the level that an " +
 	"operation requires: describe, read or change. Unknown and repeated parameters are refused, and so are empty ones in a " +
-	"request that changes anything. Responses may gain fields, and errors new codes. See docs/admin.md."
+	"request that changes anything. Responses may gain fields, and errors new codes. See docs/monitoring.md."
 
 // OpenAPI returns the API's description in OpenAPI 3.1.
 func OpenAPI() []byte {
