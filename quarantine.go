@@ -44,14 +44,15 @@ type (
 	// Methods: [record.Record.Size].
 	ReadRecord = topic.ReadRecord
 	// AdoptConfig configures [Adopt]. It requires the node's Dir, the Entry to adopt (relative
-	// to Dir), and the Topic and Incarnation that it belongs to. DryRun only verifies.
+	// to Dir), and the Topic and Incarnation that it belongs to. DryRun only verifies. Its fields are declared
+	// in [topic.AdoptConfig].
 	AdoptConfig = topic.AdoptConfig
 	// Adopted is the result of [Adopt]: the directory's new name (Dir) and its Logs.
 	Adopted = storage.Adopted
 	// AdoptError reports that Adopt found an invalid or contradicted Field. Nothing was
 	// changed.
 	AdoptError = storage.AdoptError
-	// RestoreConfig configures [Node.RestoreQuarantined].
+	// RestoreConfig configures [Node.RestoreQuarantined]. Its fields are declared in [topic.RestoreConfig].
 	//
 	//	Dirs     quarantined directories of one topic incarnation
 	//	Topic    name of the new topic

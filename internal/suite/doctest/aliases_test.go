@@ -57,6 +57,22 @@ func TestAliasesListTheirMethods(t *testing.T) {
 	require.NotZero(t, checked)
 }
 
+// Nor does it find the fields of an alias, so the comment of each configuration says where they are.
+func TestAliasedConfigsNameTheirDeclaration(t *testing.T) {
+	pkg, err := newImporter().Import(module)
+	require.NoError(t, err)
+
+	checked := 0
+	for _, typ := range rootDoc(t).Types {
+		if alias, ok := pkg.Scope().Lookup(typ.Name).Type().(*types.Alias); ok && strings.HasSuffix(typ.Name, "Config") {
+			declared := types.TypeString(types.Unalias(alias), (*types.Package).Name)
+			require.Contains(t, strings.Join(strings.Fields(typ.Doc), " "), "declared in ["+declared+"]", typ.Name)
+			checked++
+		}
+	}
+	require.NotZero(t, checked)
+}
+
 // methodLinks returns doc links to the exported methods of an alias, sorted by name.
 func methodLinks(alias *types.Alias) (links []string) {
 	named, ok := types.Unalias(alias).(*types.Named)
