@@ -87,7 +87,7 @@ func (n *Flags) Define(f *flag.FlagSet) (finish func() error) {
 	f.BoolVar(&n.Audit, "audit", n.Audit, "log who changes or reads data through the API, at level info")
 	cmdline.DurationVar(f, &c.DeleteGrace, "delete-grace", c.DeleteGrace,
 		"how long a topic that is deleted through this node can be undeleted, unless delete -grace says otherwise; "+
-			"0 makes deletion permanent")
+			"0 takes the longest value of the members, and makes deletion permanent if none has one")
 	cmdline.DurationVar(f, &c.EraseWithin, "erase-within", c.EraseWithin,
 		"time within which deleted and expired data is erased from disk, the same on all nodes; 0 means no limit")
 	f.Func("accept-problems", "space-separated `problems` that should not fail the health command or raise an alert, "+
