@@ -25,7 +25,7 @@ func grow(ctx context.Context, dirs, addrs []string, secret []byte) (nodes []*st
 		nodes = append(nodes, node)
 	}
 
-	// Each call waits until the topics have been copied to its node. That is fastest if all nodes wait at once.
+	// Each call waits until the topics have been copied to its node. The cluster grows without these calls too.
 	var waits errgroup.Group
 	for _, node := range nodes {
 		waits.Go(func() error { return node.WaitInSync(ctx) })
