@@ -186,7 +186,7 @@ func TestTheSyncsOfAnOpen(t *testing.T) {
 
 	syncs = 0
 	require.NoError(t, openStore(t, fs).Close())
-	require.Equal(t, 10, syncs, "in the same directory again")
+	require.Equal(t, 9, syncs, "in the same directory again, with a journal file to reuse")
 }
 
 func TestADirectoryIsOpenOnce(t *testing.T) {
