@@ -284,7 +284,7 @@ func (q *Queue) watch(p uint32, known source) {
 	switch {
 	case q.service.leads(q.partition(p)):
 		origin.local = true
-	case env.Quiet.Depth() == quiet.Light && known.err == nil: // after a failure, the poll may go to any replica
+	case q.service.host.Quiet().Depth() == quiet.Light && known.err == nil: // after a failure, the poll may go to any replica
 		origin.held = true
 		polling = quiet.Hold(env.Life)
 		wait = quiet.HoldFor

@@ -33,7 +33,7 @@ var orderedDurations = []struct{ shorter, longer, reason string }{
 		"a peer must learn why it gets no connection"},
 	{"topic/mirror.idleCheck", "topic.quietWait",
 		"an idle mirror must ask anew before its long poll ends"},
-	{"topic/mirror.reportEvery", "transport.quietIdleTimeout",
+	{"topic/mirror.reportEvery", "transport.deepIdleTimeout",
 		"an idle mirror must not pay for a handshake with each report"},
 	{"topic/mirror.reportEvery", "internal/feature/mirror/mirrorstate.firstSave",
 		"a new leader must have heard all senders before it saves their reports"},
