@@ -63,10 +63,7 @@ func readKeys(r *pebblestore.Reader, q Request) (Response, error) {
 		items[i].Key = key
 		sorted[i] = &items[i]
 	}
-
-	// The order is descending. Before Pebble seeks a greater key, it steps over the next few in each level, and so reads
-	// blocks that have none of the keys.
-	slices.SortFunc(sorted, func(a, b *Item) int { return strings.Compare(b.Key, a.Key) })
+	slices.SortFunc(sorted, func(a, b *Item) int { return strings.Compare(a.Key, b.Key) })
 
 	// The same iterator reads the revision, so that it belongs to the same commit as the items.
 	keys := make([][]byte, 0, len(sorted)+1)

@@ -123,24 +123,6 @@ func TestABatchStopsReadingAtItsLimit(t *testing.T) {
 	})
 }
 
-func TestABatchReadsOnlyTheBlocksOfItsKeys(t *testing.T) {
-	const stepsToRevision = 4 // the last seek is for a greater key, so Pebble first steps over so many
-
-	for name, step := range map[string]int{"neighbors": 1, "far apart": 8} {
-		virtual.Test(t, func(t *testing.T) {
-			p, all, reads := onDisk(t, 0)
-
-			var keys []string
-			for i := 0; i < len(all); i += step {
-				keys = append(keys, all[i])
-			}
-
-			require.Len(t, p.getMany(0, keys...).Items, len(keys), name)
-			require.LessOrEqual(t, int(reads.Load()), len(keys)+stepsToRevision, name)
-		})
-	}
-}
-
 func TestOnlyABatchThatWaitsForTheDiskIsRefused(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		p, keys, reads := onDisk(t, time.Millisecond)

@@ -71,7 +71,7 @@ func (r *Reader) Peek(key []byte, f func(value []byte)) {
 }
 
 // PeekAll is like Peek for several keys, and passes the index of each that it finds, until f returns false. It reads
-// them all from the same state, and is fastest if they are sorted: ascending if they are neighbors, and otherwise descending.
+// them all from the same state, and is fastest if they are sorted.
 func (r *Reader) PeekAll(keys [][]byte, f func(i int, value []byte) bool) {
 	if len(keys) == 1 {
 		r.Peek(keys[0], func(value []byte) { f(0, value) })
