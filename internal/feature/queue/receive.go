@@ -184,14 +184,30 @@ func (q *Queue) awaitWake(ctx context.Context, timeout <-chan time.Time) bool {
 	q.addIdle(1)
 	defer q.addIdle(-1)
 
+	// A client's polls may be held for a minute, which is too long to wait for the next scan of new partitions.
+	var topicChanged <-chan struct{}
+	if q.service.host.Quiet().IsLight() {
+		topicChanged = q.service.env.Meta.WatchTopic(q.home.Incarnation)
+		if q.hasUnscannedPartitions() {
+			return true
+		}
+	}
+
 	select {
 	case <-timeout:
 		return false
 	case <-q.poller.wake:
+	case <-topicChanged:
 	case <-ctx.Done():
 	case <-q.service.env.Life.Done():
 	}
 	return true
+}
+
+func (q *Queue) hasUnscannedPartitions() bool {
+	q.poller.mu.Lock()
+	defer q.poller.mu.Unlock()
+	return len(q.poller.sources) < q.service.knownPartitions(q.home)
 }
 
 func (q *Queue) addIdle(n int) {

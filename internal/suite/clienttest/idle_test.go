@@ -184,6 +184,19 @@ func TestAnIdleWorkerCostsLittleAndStaysPrompt(t *testing.T) {
 	})
 }
 
+func TestAnIdleWorkerFindsNewPartitionsAtOnce(t *testing.T) {
+	onIdleCluster(t, 0, func(t *testing.T, c *idleCluster) {
+		c.worker("worker")
+		virtual.Sleep(goesQuiet)
+
+		must(c.members[0].AddPartitions(c.ctx, "jobs", idlePartitions+1))
+		must(c.producer.ProduceTo(c.ctx, "jobs", idlePartitions, record(0)))
+		began := time.Now()
+		<-c.started
+		require.Less(t, time.Since(began), time.Second)
+	})
+}
+
 func TestIdleReadersStopProbingToo(t *testing.T) {
 	longtest.SkipSlow(t)
 	onIdleCluster(t, 0, func(t *testing.T, c *idleCluster) {
@@ -235,8 +248,9 @@ func TestAnIdleWorkerLeavesALeaderThatFails(t *testing.T) {
 		cause func(c *idleCluster)
 		limit time.Duration
 	}{
-		"silent":  {func(c *idleCluster) { c.net.SetLink("c:1", blackHole) }, 5 * time.Second},
-		"crashed": {func(c *idleCluster) { c.members[2].Abort() }, 2 * time.Second},
+		"silent": {func(c *idleCluster) { c.net.SetLink("c:1", blackHole) }, 5 * time.Second},
+		// An election takes up to 1 s, and so does a second after a split vote. The producer and the worker each retry every 500 ms.
+		"crashed": {func(c *idleCluster) { c.members[2].Abort() }, 3 * time.Second},
 		"closed":  {func(c *idleCluster) { _ = c.members[2].Close(c.ctx) }, time.Second},
 		"cut off from the members": {func(c *idleCluster) {
 			for _, other := range wanAddrs[:2] {
