@@ -94,7 +94,7 @@ import (
 //	78 identified      ticket command                   version 9; see package once; a whole command 6, 14, 34, 46 or 73
 //	82 set delay       child:id delay seen              version 12; of the child's attachment; fields as in 37
 //	83 start pair      as 16, then node                 version 12; the second destination
-//	84 set move waits  incarnation:id index generation waits(1)      version 12
+//	84 set move waits  incarnation:id index generation add waits(1)  version 12
 //
 //	stamp  = Unix milliseconds by the proposing leader's clock
 //	member = node replica nonce:id name:str addr:str

@@ -98,7 +98,7 @@ func goldenCommands() []command {
 		identified{once.NewTicket(7, 300), setReplicas{inc(7), 5}},
 		setDelay{inc(8), time.Hour, 300},
 		startPair{startMove{MoveRequest{inc(7), 3, 300, 4, 0}, 1000}, 5},
-		setMoveWaits{inc(7), 3, 300, true},
+		setMoveWaits{inc(7), 3, 300, 15, true},
 	}
 }
 

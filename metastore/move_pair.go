@@ -3,6 +3,7 @@ package metastore
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/raftlog"
@@ -111,9 +112,12 @@ func (c startPair) apply(t *tx) (any, error) {
 // caller must lead the partition, and know that the new replica has no vote and that no pending proposal could
 // give it one. A move that stops waiting may exceed MaxMoves, because its copy is complete.
 //
+// Of a pair, only the replica m.Target.Add remains, which may be either. The caller must know that the raft group
+// does not have the other, and never will.
+//
 // Errors: ErrTopicNotFound, ErrStale if the move has changed, and *ClusterVersionError below cluster version 12.
 func (s *Store) SetMoveWaits(ctx context.Context, m Move, waits bool) error {
-	_, err := s.propose(ctx, setMoveWaits{m.Incarnation, m.Partition, m.Generation, waits})
+	_, err := s.propose(ctx, setMoveWaits{m.Incarnation, m.Partition, m.Generation, m.Target.Add.Replica, waits})
 	return err
 }
 
@@ -121,6 +125,7 @@ type setMoveWaits struct {
 	Incarnation raftlog.Incarnation
 	Partition   uint32
 	Generation  uint64
+	Add         raftlog.ReplicaID
 	Waits       bool
 }
 
@@ -129,21 +134,31 @@ func (setMoveWaits) check() error      { return nil }
 
 func (c setMoveWaits) appendBody(b []byte) []byte {
 	b = appendUint(append(b, c.Incarnation[:]...), uint64(c.Partition))
-	return codec.AppendBool(appendUint(b, c.Generation), c.Waits)
+	return codec.AppendBool(appendUint(appendUint(b, c.Generation), uint64(c.Add)), c.Waits)
 }
 
 func (c setMoveWaits) apply(t *tx) (any, error) {
 	head, p, err := t.partitionOf(c.Incarnation, c.Partition)
-	switch {
-	case err != nil:
+	if err != nil {
 		return nil, err
-	case p.Generation == c.Generation+1 && len(p.Target.Added()) == 1 && p.Target.Waits == c.Waits:
+	}
+
+	added := p.Target.Added()
+	kept := slices.IndexFunc(added, func(a Assignment) bool { return a.Replica == c.Add })
+	switch {
+	case p.Generation == c.Generation+1 && len(added) == 1 && kept == 0 && p.Target.Waits == c.Waits:
 		return nil, nil // a duplicate
-	case p.Generation != c.Generation || p.Target == nil:
+	case p.Generation != c.Generation || kept < 0:
 		return nil, stale(head, p, c.Generation)
-	case len(p.Replicas) != 1 || len(p.Target.Added()) != 1 || p.Target.Remove != 0:
+	case len(p.Replicas) != 1 || p.Target.Remove != 0:
 		return nil, fmt.Errorf("%w: the move of %s/%d does not add its second replica", ErrStale, head.Name, p.Index)
 	}
+
+	if len(added) == 2 {
+		t.addLoad(added[1-kept].Node, -1, 0)
+	}
+	p.Target.Add = added[kept]
+	p.Target.Second = Assignment{}
 
 	t.freeSlot(p.Target)
 	if !c.Waits {

@@ -74,15 +74,29 @@ func TestOnlyAMoveThatWaitsBecomesAPair(t *testing.T) {
 	v.mustApply(t, startMove{MoveRequest{inc(1), 0, 0, 2, 0}, 900})
 	require.ErrorIs(t, v.mustReject(t, pairOf(1, 2, 3)), ErrMovePending)
 
-	wait := setMoveWaits{inc(1), 0, 1, true}
+	wait := setMoveWaits{inc(1), 0, 1, 15, true}
 	v.mustApply(t, wait, wait)
 	require.Zero(t, newTx(v).moves(), "it has freed its slot")
 
-	v.mustApply(t, setMoveWaits{inc(1), 0, 2, false})
+	v.mustApply(t, setMoveWaits{inc(1), 0, 2, 15, false})
 	require.ErrorIs(t, v.mustReject(t, pairOf(2, 2, 3)), ErrStale)
 	require.ErrorIs(t, v.mustReject(t, wait), ErrStale, "a late duplicate")
 
-	v.mustApply(t, setMoveWaits{inc(1), 0, 3, true}, pairOf(4, 2, 3))
-	require.ErrorIs(t, v.mustReject(t, setMoveWaits{inc(1), 0, 4, false}), ErrStale)
+	v.mustApply(t, setMoveWaits{inc(1), 0, 3, 15, true}, pairOf(4, 2, 3))
+	require.ErrorIs(t, v.mustReject(t, setMoveWaits{inc(1), 0, 4, 15, false}), ErrStale)
 	require.Equal(t, []Assignment{{15, 2}, {16, 3}}, newTx(v).partition(inc(1), 0).Target.Added())
+}
+
+func TestAPairKeepsEitherOfItsReplicas(t *testing.T) {
+	for kept, lost := range map[Assignment]raftlog.NodeID{{15, 2}: 3, {16, 3}: 2} {
+		v := pairState(t)
+		v.mustApply(t, pairOf(0, 2, 3))
+		require.ErrorIs(t, v.mustReject(t, setMoveWaits{inc(1), 0, 1, 14, false}), ErrStale, "the move does not add that replica")
+
+		keep := setMoveWaits{inc(1), 0, 1, kept.Replica, false}
+		v.mustApply(t, keep, keep)
+		require.Equal(t, &Target{Add: kept, Started: 900}, newTx(v).partition(inc(1), 0).Target)
+		require.Zero(t, newTx(v).load(lost))
+		require.EqualValues(t, 1, newTx(v).moves())
+	}
 }

@@ -207,6 +207,10 @@ func (m *Manager) moveReplica(ctx context.Context, at TopicPartition, from, to r
 	if want := int(t.Config.Replicas); from == 0 && len(p.Replicas) >= want {
 		return fmt.Errorf("%w: %d", ErrEnoughReplicas, want)
 	}
+	if p.Target != nil && p.Target.Waits { // that move may never end, so a retry would not help
+		return raftlog.Refused(fmt.Errorf("topic: %v has a copy on %s already, and moves only once a third node has one too",
+			at, m.nameOf(p.Target.Add.Node)))
+	}
 	if p.Target == nil && !planner.HasMajority(m.cfg.Meta.Members(), t, at.Partition) {
 		return ErrNoMajority
 	}

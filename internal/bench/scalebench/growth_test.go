@@ -213,6 +213,35 @@ func TestATopicThatAsksForTwoReplicasGetsTwoVoters(t *testing.T) {
 		c.Sleep(5 * time.Second)
 		require.Equal(c.T, 2, voters(c))
 		require.NotContains(c.T, problemsOf(c), "partitions_under_replicated")
+
+		// The rest of the problem's advice.
+		_, err = c.Node(0).SetReplicas(c.T.Context(), "greetings", 0)
+		require.NoError(c.T, err)
+		c.Sleep(5 * time.Second)
+		require.Equal(c.T, 2, voters(c))
+		timeToGrow(c, 2, 3)
+	})
+}
+
+// The partitions that are added on two nodes have two voters, and a commit to them needs as many in its coordinator.
+func TestACommitReachesAPartitionThatWasAddedOnTwoNodes(t *testing.T) {
+	longtest.SkipSlow(t)
+	runSingleNode(t, 0, func(c *testcluster.Cluster) {
+		ctx, cancel := context.WithTimeout(c.T.Context(), time.Minute)
+		defer cancel()
+		transactor, err := c.Node(0).NewTransactor(ctx, stele.TransactorConfig{Name: "t"})
+		require.NoError(c.T, err)
+		commit := func(partition uint32) {
+			tx := transactor.Begin()
+			require.NoError(c.T, tx.ProduceTo(ctx, "greetings", partition, stele.Record{Value: []byte("committed")}))
+			require.NoError(c.T, tx.Commit(ctx))
+		}
+		commit(0)
+
+		waitInSync(c, join(c))
+		_, err = c.Node(0).AddPartitions(ctx, "greetings", 2)
+		require.NoError(c.T, err)
+		commit(1)
 	})
 }
 
@@ -235,7 +264,7 @@ func TestEitherOfTwoNodesCanBeDecommissioned(t *testing.T) {
 	}
 }
 
-// The move is canceled as a whole, and the survivor gets a copy without a vote again.
+// The other joiner keeps its replica, which may be the only copy besides that of the first node.
 func TestAJoinerThatNeverReturnsIsGivenUp(t *testing.T) {
 	longtest.SkipSlow(t)
 	runSingleNode(t, 0, func(c *testcluster.Cluster) {
@@ -243,8 +272,12 @@ func TestAJoinerThatNeverReturnsIsGivenUp(t *testing.T) {
 		third := join(c)
 		require.True(c.T, virtual.Until(time.Second, time.Millisecond, func() bool { return moveOf(c) != nil }))
 		c.Kill(third)
+		onSecond := func(a metastore.Assignment) bool { return a.Node == c.Node(second).Status().Node }
+		require.True(c.T, virtual.Until(time.Minute, time.Second, func() bool { return slices.ContainsFunc(moveOf(c).Added(), onSecond) }))
+		kept := moveOf(c).Added()[slices.IndexFunc(moveOf(c).Added(), onSecond)]
 
 		require.True(c.T, virtual.Until(20*time.Minute, 10*time.Second, func() bool { return moveOf(c) != nil && moveOf(c).Waits }))
+		require.Equal(c.T, kept, moveOf(c).Add)
 		require.Equal(c.T, 1, voters(c))
 		waitInSync(c, second)
 	})

@@ -341,6 +341,11 @@ func (mv *Mover) take(ctx context.Context, w *moveWork, place metastore.Partitio
 		return err
 	case stepPause, stepResume:
 		return mv.Env.Meta.SetMoveWaits(ctx, moveOf(w.r, place), next.step == stepPause)
+	case stepKeepOne:
+		move := moveOf(w.r, place)
+		move.Target.Add.Replica = next.to
+		w.follow = [2]rounds{} // the survivor may change its position
+		return mv.Env.Meta.SetMoveWaits(ctx, move, false)
 	}
 	return mv.endMove(ctx, w, place, next)
 }
@@ -439,14 +444,19 @@ func (mv *Mover) facts(w *moveWork, place metastore.Partition, now time.Time) *m
 
 	f.needsPair = mv.needsPair(w.r, place)
 	f.unproven = mv.unproven(place.Target)
+	var notLost []storage.ReplicaID
 	for _, a := range place.Target.Added() {
 		state := mv.destination(a.Node)
 		if slices.Contains(s.Conf.Learners, a.Replica) && mv.awaits(w.r, place, a.Node, copies) {
 			state = destinationDead
 			w.stuck = now // after its return, the destination needs time to show progress
 		}
+		if state <= destinationDead {
+			notLost = append(notLost, a.Replica)
+		}
 		f.destination = max(f.destination, state)
 	}
+	f.survivor = survivorOf(notLost, s.Progress)
 	if f.destination == destinationAlive && place.Target.Stuck && now.Sub(w.stuck) >= lostAfter {
 		f.destination = destinationStuck
 	}

@@ -23,7 +23,8 @@ import (
 //	                  {A}{A B C}       wait for the group to leave the joint configuration
 //	                  {A B C}          finish the move in the metadata
 //
-// A move with two destinations is called a pair. If it loses either, it is canceled as a whole.
+// A move with two destinations is called a pair. If it loses one, it goes on with the other, whose copy may be the
+// only one besides that of the voter.
 
 // addedBy returns the replicas that a move, which may be nil, adds.
 func addedBy(target *metastore.Target) (ids []storage.ReplicaID) {
@@ -59,8 +60,31 @@ func (mv *Mover) needsPair(r *local.Replica, place metastore.Partition) bool {
 	}
 
 	// A system topic cannot be resized, and must be as durable as the topics whose transactions and offsets it holds.
-	wantsTwo := func(other metastore.Topic) bool { return other.State.Kept() && standing.RequiredReplicas(&other) > 1 }
 	return !t.IsSystem() || !slices.ContainsFunc(meta.Topics(), wantsTwo)
+}
+
+// wantsTwo reports whether t is to have several voters, or has them in a partition that was added on two nodes.
+func wantsTwo(t metastore.Topic) bool {
+	hasTwo := func(p metastore.Partition) bool { return len(p.Replicas) > 1 }
+	return t.State.Kept() && (standing.RequiredReplicas(&t) > 1 || slices.ContainsFunc(t.Partitions, hasTwo))
+}
+
+// survivorOf returns the replica that a pair keeps if it is given up: of those whose nodes are not lost, the one with
+// the longest log. It returns 0 if there is none.
+func survivorOf(notLost []storage.ReplicaID, progress []raftlog.Progress) (survivor storage.ReplicaID) {
+	var longest storage.Index
+	for _, p := range progress {
+		if slices.Contains(notLost, p.Replica) && p.Match > longest {
+			survivor = p.Replica
+			longest = p.Match
+		}
+	}
+
+	// Its copy may be on its way.
+	if survivor == 0 && len(notLost) == 1 {
+		return notLost[0]
+	}
+	return survivor
 }
 
 // unproven reports whether the destinations of a pair wait for their first votes on the metadata. Until then they
@@ -90,9 +114,12 @@ func (f *moveFacts) stepOfPair() nextStep {
 	absent := slices.DeleteFunc(addedBy(f.target), f.isMember)
 
 	abandoned := f.destination > destinationDead
+	unwanted := slices.DeleteFunc(slices.Clone(learners), func(r storage.ReplicaID) bool { return r == f.survivor })
 	switch {
-	case abandoned && len(learners) > 0:
-		return nextStep{step: stepChange, phase: phaseCancelled, change: raftlog.Change{Remove: learners}, why: f.destination.String()}
+	case abandoned && len(unwanted) > 0:
+		return nextStep{step: stepChange, phase: phaseFills, change: raftlog.Change{Remove: unwanted}, why: f.destination.String()}
+	case abandoned && f.survivor != 0:
+		return nextStep{step: stepKeepOne, phase: phaseFills, to: f.survivor, why: f.destination.String()}
 	case abandoned:
 		return nextStep{step: stepCancel, phase: phaseCancelled, why: f.destination.String()}
 	case f.destination == destinationDead:

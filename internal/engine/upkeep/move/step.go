@@ -69,14 +69,15 @@ type moveFacts struct {
 	orphans      []storage.ReplicaID // learners that the metadata has permanently dropped
 	target       *metastore.Target
 	destination  destination
-	caughtUp     bool // each new replica keeps up with the leader
-	needsPair    bool // the new replica gets its vote only together with another
-	unproven     bool // see Mover.unproven
-	successor    bool // another voter is responsive and could lead
-	declined     bool // all such voters have full disks, so they decline a transfer
-	replacesLost bool // the new replica's node replaces the old one's, whose disk is lost
-	contested    bool // replacesLost, but the old replica still responds
-	storeLoading bool // the old replica must stay until its store serves elsewhere
+	survivor     storage.ReplicaID // see survivorOf
+	caughtUp     bool              // each new replica keeps up with the leader
+	needsPair    bool              // the new replica gets its vote only together with another
+	unproven     bool              // see Mover.unproven
+	successor    bool              // another voter is responsive and could lead
+	declined     bool              // all such voters have full disks, so they decline a transfer
+	replacesLost bool              // the new replica's node replaces the old one's, whose disk is lost
+	contested    bool              // replacesLost, but the old replica still responds
+	storeLoading bool              // the old replica must stay until its store serves elsewhere
 	removal      removalFacts
 }
 
@@ -92,10 +93,11 @@ const (
 	stepCancel                   // cancel the move in the metadata
 	stepPause                    // record in the metadata that the move waits for a second destination
 	stepResume                   // record in the metadata that it does not
+	stepKeepOne                  // record in the metadata that a pair goes on with one replica
 )
 
 func (s moveStep) String() string {
-	return enum.Name(s, "step(%d)", "none", "wait", "change", "transfer", "finish", "cancel", "pause", "resume")
+	return enum.Name(s, "step(%d)", "none", "wait", "change", "transfer", "finish", "cancel", "pause", "resume", "keep")
 }
 
 // nextStep is a step with its arguments.
@@ -103,7 +105,7 @@ type nextStep struct {
 	step    moveStep
 	phase   Phase
 	change  raftlog.Change    // without an ID
-	to      storage.ReplicaID // target of a transfer; 0 for the most up-to-date voter
+	to      storage.ReplicaID // the replica to keep, or the target of a transfer; 0 for the most up-to-date voter
 	removed storage.ReplicaID // the replica that left, when a removal finishes
 	why     string
 }

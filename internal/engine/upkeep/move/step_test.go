@@ -39,6 +39,8 @@ func factsOf(t *testing.T, line string) *moveFacts {
 			f.target.Remove = arg()[0]
 		case "and":
 			f.target.Second.Replica = arg()[0]
+		case "survivor":
+			f.survivor = arg()[0]
 		case "waits":
 			f.target.Waits = true
 		case "alone":
@@ -149,6 +151,9 @@ func TestStepOfAMove(t *testing.T) {
 		"1+23 self 1 add 2 and 3 caught":          "change vote 2 vote 3",
 		"1+23 self 1 add 2 and 3 lost":            "change remove 2 remove 3",
 		"1 self 1 add 2 and 3 lost":               "cancel",
+		"1+23 self 1 add 2 and 3 lost survivor 2": "change remove 3",
+		"1+23 self 1 add 2 and 3 lost survivor 3": "change remove 2",
+		"1+2 self 1 add 2 and 3 lost survivor 2":  "keep",
 		"123/1 self 1 add 2 and 3 lost":           "wait",
 		"123 self 1 add 2 and 3 lost":             "finish",
 	} {

@@ -86,7 +86,7 @@ func (s *Server) listPartitions(ctx context.Context, in partitionsIn) ([]api.Pla
 		for _, r := range p.Replicas {
 			at.Nodes = append(at.Nodes, cmp.Or(names[r.Node], r.Node.String()))
 		}
-		if p.Target != nil {
+		if p.Target != nil && !p.Target.Waits {
 			at.MovingTo = names[p.Target.Add.Node]
 		}
 		all = append(all, at)
