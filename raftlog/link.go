@@ -153,8 +153,7 @@ func (k *link) nextPing(process uint64, limit int) ping {
 //	        bits 40 to 63 low bits of the receiver's node id
 //
 // "1" is one byte and "v" an unsigned varint. Kind 1 is sleep and kind 2 is wake, which
-// has term and index 0. Other flags and kinds are ignored; release 0.2.0 knows only busy, and
-// releases up to 0.4.0 do not know room.
+// has term and index 0. Other flags and kinds are ignored.
 const pingVersion = 3
 
 const (

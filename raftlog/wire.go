@@ -50,9 +50,9 @@ import (
 //	9 closing   the sending node is closing; all fields are 0
 //
 // In kinds 3 to 5, start is the index of a committed entry and term is 0 (see
-// halt.go). Only kind 3 has sum. In kinds 6 and 7, which releases up to 0.5.0 skip,
+// halt.go). Only kind 3 has sum. In kinds 6 and 7,
 // term is 0, and start identifies a timed probe or is 0. Kinds 8 and 9 only shorten
-// waits, and releases up to 0.12.0 skip them.
+// waits.
 // Padding has kind 0, a length, and that many arbitrary bytes.
 const (
 	frameVersion  = 1

@@ -42,7 +42,6 @@ import (
 //	11 ping     empty for keep-alive, or a receipt: bytes per second u32, or a quiet ping: depth u8
 //
 // A receipt says that more of a slow frame has arrived, and at what rate; see tcp_progress.go.
-// Releases up to 0.11.0 send none, and ignore the payload of a ping.
 //
 // A quiet ping asks for fewer pings, or agrees to them; see tcp_quiet.go. Its depth is 1 for deep, and 2 for light.
 // Releases up to 0.12.0 take both for a keep-alive, and 0.13.0 does so with a light one.

@@ -68,7 +68,7 @@ func (l *link) awaitConnection(ctx context.Context) bool {
 }
 
 // noteDial records whether the peer refuses a second connection while it serves the first. A server that is shutting
-// down does that, and so does a node of release 0.8.0 or older at its limit of connections.
+// down does that.
 func (l *link) noteDial(err error) {
 	if l.bulk {
 		l.refused.Store(err != nil && l.t.link(linkTo{addr: l.addr, lane: laneCalls}).up.Load())

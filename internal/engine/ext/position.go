@@ -20,7 +20,7 @@ func Oldest() Position { return Position{Mark: Mark{Offset: -1}} }
 
 // OldestUpTo is like Oldest, but the reader must not begin after limit. With the partition's end as the
 // limit, no record that is written later can be removed unnoticed. The limit is stored as a guard above
-// NoKeys, which admits any batch, so releases up to 0.9.0 take the position for Oldest.
+// NoKeys, which admits any batch.
 func OldestUpTo(limit storage.Offset) Position {
 	return Position{Mark: Mark{Offset: -1}, Guard: NoKeys + GuardFrom(limit)}
 }

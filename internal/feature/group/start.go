@@ -43,8 +43,7 @@ func (s *Service) limitStarts(ctx context.Context, topics []*metastore.Topic, po
 // stored returns the form in which k commits a position. Below the limit, the limit takes the place of the
 // guard, which has nothing to check in a topic without compaction.
 //
-// The coordinator does not interpret that form. A consumer of a release up to 0.11.0 takes it for a guard that
-// admits any batch. It reports every gap as an error, and drops the limit with its first commit of a record.
+// The coordinator does not interpret that form.
 func (k *claim) stored(at ext.Position) ext.Position {
 	// k.topic may predate the compaction of the topic, which any other guard shows.
 	plain := at.Guard == ext.GuardFrom(0) || at.Guard == ext.NoKeys

@@ -88,7 +88,7 @@ type Leader struct {
 	Lag        storage.Index    `json:",omitempty"` // of the slowest replica
 	Silent     []storage.NodeID `json:",omitempty"`
 	// Behind holds the last index of each replica whose log ends before Last. Both are
-	// empty if there is none, and from release 0.2.0.
+	// empty if there is none.
 	Behind map[storage.NodeID]storage.Index `json:",omitempty"`
 	Last   storage.Index                    `json:",omitempty"`
 	// Voters is set during a move, when the metadata may be out of date. It has two
@@ -100,7 +100,6 @@ type Leader struct {
 	// their limit.
 	MessageIDs, MessageIDLimit int `json:",omitempty"`
 	// GroupsCrowded is set if the partition is a coordinator that is close to refusing new consumer groups.
-	// Releases up to 0.11.0 leave it out.
 	GroupsCrowded bool `json:",omitempty"`
 }
 
@@ -109,11 +108,11 @@ type Queue struct {
 	Name                                        string
 	Depth, Leased, Delayed, Acked, DeadLettered uint64 `json:",omitempty"`
 	Paused                                      bool   `json:",omitempty"`
-	DeleteFinished                              bool   `json:",omitempty"` // releases up to 0.7.0 leave it out
+	DeleteFinished                              bool   `json:",omitempty"`
 	// Letters counts the dead letters that wait in all partitions. Only partition 0 has it, once it has counted.
 	Letters *uint64 `json:",omitempty"`
 
-	// The rest is for a Watch. Releases up to 0.5.0 leave it out.
+	// The rest is for a Watch.
 	Ready     bool   `json:",omitempty"` // a worker could lease a job
 	Canceled  uint64 `json:",omitempty"`
 	Retries   uint64 `json:",omitempty"` // failed attempts of the unfinished jobs
@@ -148,14 +147,12 @@ type ConsumerGroup struct {
 type Positions struct {
 	Topic   storage.Incarnation
 	Offsets []storage.Offset
-	// Grants has the revision at which each partition got its owner, or 0 if it has none. Releases up to 0.5.0
-	// leave it out.
+	// Grants has the revision at which each partition got its owner, or 0 if it has none.
 	Grants []uint64 `json:",omitempty"`
 	// ReadsAll is set if the group is known to need the partitions in which it has no offset too.
-	// Releases up to 0.9.0 leave it out.
 	ReadsAll bool `json:",omitempty"`
 	// Limits has, for each partition, the offset below which the group goes on if records are removed, or 0. It
-	// ends with the last partition in which the group is below such a limit. Releases up to 0.11.0 leave it out.
+	// ends with the last partition in which the group is below such a limit.
 	Limits []storage.Offset `json:",omitempty"`
 	// Suspect has the partitions in which consumers look for a record that crashes them.
 	Suspect []uint32 `json:",omitempty"`

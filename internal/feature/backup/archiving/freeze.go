@@ -12,8 +12,7 @@ import (
 )
 
 // A frozen member proposes no write to its partitions. A member freezes only itself, just before it closes, and
-// never thaws. The request opFreeze only waits for that. A member of release 0.9.0 obeys it for two seconds
-// instead, which does no harm, because it is sent only to members that have finished their work.
+// never thaws. The request opFreeze only waits for that.
 
 const (
 	// freezeTimeout bounds the wait for a member's freeze and its writes in flight.

@@ -30,8 +30,7 @@ var (
 	errMinority   = errors.New("archive: this stop leaves no majority of the members, and some have not been told to stop")
 )
 
-// A stage says how far a member has stopped. The values up to overdue are on the wire. Release 0.9.0 takes
-// overdue for staying.
+// A stage says how far a member has stopped. The values up to overdue are on the wire.
 type stage uint8
 
 const (

@@ -262,7 +262,7 @@ const (
 	RequestWatch    RequestType = 4 // whole changes after a revision, waiting for up to Wait
 	// RequestGetMany has an item for each of Keys, with revision 0 if the key is absent. It has none,
 	// and StatusMore, if their keys and values exceed MaxBytes. It needs cluster version 6.
-	// A Limit other than 0 lowers that bound, and is in KiB. A replica may ignore it, as those before 0.8.0 do.
+	// A Limit other than 0 lowers that bound, and is in KiB. A replica may ignore it.
 	// With a Limit, a replica may also respond with StatusMore if it would be faster to request each key on its own.
 	// Index is 1 if one of the keys has a line.
 	RequestGetMany RequestType = 5
