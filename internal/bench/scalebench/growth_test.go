@@ -17,6 +17,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/transport"
 )
 
 // The tests in this file grow a single node whose programs never call WaitInSync. Their times are virtual.
@@ -280,6 +281,40 @@ func TestAJoinerThatNeverReturnsIsGivenUp(t *testing.T) {
 		require.Equal(c.T, kept, moveOf(c).Add)
 		require.Equal(c.T, 1, voters(c))
 		waitInSync(c, second)
+	})
+}
+
+// noCopies keeps a node from copying the logs of partitions. It still gets the metadata, and so its vote.
+type noCopies struct{ transport.Transport }
+
+func (t noCopies) OpenStream(ctx context.Context, to, method string) (transport.Stream, error) {
+	if !strings.Contains(method, "meta") {
+		return nil, transport.ErrUnreachable
+	}
+	return t.Transport.OpenStream(ctx, to, method)
+}
+
+// The dead mark of a node that restores the quorum is cleared only after its return.
+func TestANodeThatRestoresTheQuorumKeepsItsCopy(t *testing.T) {
+	longtest.Skip(t)
+	runSingleNode(t, 0, func(c *testcluster.Cluster) {
+		second := join(c)
+		waitInSync(c, second)
+		kept := moveOf(c).Add
+
+		third := c.Add()
+		c.StartWith(third, func(cfg *stele.Config) { cfg.Transport = noCopies{cfg.Transport} })
+		c.Sleep(15 * time.Second)
+		require.Len(c.T, moveOf(c).Added(), 2)
+		require.Len(c.T, c.Conf(1).Voters, 3)
+
+		c.Kill(second)
+		c.Sleep(time.Minute)
+		c.Kill(third)
+		c.Sleep(16 * time.Minute)
+		c.Start(second)
+		c.Sleep(time.Minute)
+		require.Contains(c.T, moveOf(c).Added(), kept)
 	})
 }
 

@@ -219,11 +219,13 @@ func (mv *Mover) refresh(r *local.Replica) bool {
 func (mv *Mover) noteDead() {
 	now := mv.Env.Clock.Now() // not time.Now, so that a test can imitate a pause
 
-	// A paused process may have missed a node's return.
+	// A paused process may have missed a node's return. Without a metadata leader, no return is recorded either.
 	if now.Sub(mv.looked) > pausedAfter {
 		mv.dead = nil
 	}
-	mv.looked = now
+	if leader, _ := mv.Env.Meta.Leader(); leader != 0 {
+		mv.looked = now
+	}
 
 	dead := map[storage.NodeID]time.Time{}
 	for _, m := range mv.Env.Meta.Members() {
