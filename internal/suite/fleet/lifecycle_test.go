@@ -138,21 +138,21 @@ func TestAReplacedNodeLosesItsVote(t *testing.T) {
 		require.NoError(f, produce(f.within(time.Minute), f.first(), "a"))
 		f.waitInSync(f.launch(1)...)
 
-		// Follow the advice for both.
-		problems, err := f.first().Problems(f.Context())
-		require.NoError(f, err)
-		advised := 0
-		for _, p := range problems {
-			if p.Code != "node_down" {
-				continue
-			}
-			advised++
+		// The new node may be in sync before the old one is missed.
+		var down []stele.Problem
+		f.until(time.Minute, "both old nodes are reported", func() bool {
+			problems, err := f.first().Problems(f.Context())
+			require.NoError(f, err)
+			down = slices.DeleteFunc(problems, func(p stele.Problem) bool { return p.Code != "node_down" })
+			return len(down) == 2
+		})
+
+		for _, p := range down {
 			require.Contains(f, p.Advice, "`stele decommission -name "+p.Subject.Node+" -force`")
 			d, err := f.first().Decommission(f.within(time.Minute), p.Subject.Node, stele.DecommissionOptions{Force: true})
 			require.NoError(f, err)
 			require.NoError(f, d.Wait(f.within(5*time.Minute)))
 		}
-		require.Equal(f, 2, advised)
 		require.NoError(f, f.checkCopies())
 	})
 }
