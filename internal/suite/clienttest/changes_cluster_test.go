@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -152,7 +153,7 @@ func (w *trial) startWaitingNodes() {
 type passiveLearner struct{ transport.Transport }
 
 func (l passiveLearner) Call(ctx context.Context, to, method string, req []byte) ([]byte, error) {
-	if method == membership.MethodPromote {
+	if strings.HasPrefix(method, membership.MethodPromote) { // also the request for an early vote
 		return nil, transport.ErrInterrupted
 	}
 	return l.Transport.Call(ctx, to, method, req)
