@@ -103,6 +103,18 @@ func (s *Store) OpenDamagedLog(st ReplicaState) (*Log, error) {
 	return s.logs.openLog(st, true, s.journal)
 }
 
+// newLog returns the log of a replica in dir, without opening any file.
+func (s *logSet) newLog(st ReplicaState, dir string) *Log {
+	return &Log{
+		logs:    s,
+		group:   st.Group,
+		replica: st.Replica,
+		rel:     st.Dir,
+		dir:     dir,
+		buffer:  logBuffer{pool: &s.pool},
+	}
+}
+
 func (s *logSet) openLog(st ReplicaState, damaged bool, j *journal) (*Log, error) {
 	if st.Status != ReplicaLive {
 		return nil, fmt.Errorf("storage: replica %v is not live", st.Replica)
@@ -111,15 +123,7 @@ func (s *logSet) openLog(st ReplicaState, damaged bool, j *journal) (*Log, error
 	if err != nil {
 		return nil, err
 	}
-
-	l := &Log{
-		logs:    s,
-		group:   st.Group,
-		replica: st.Replica,
-		rel:     st.Dir,
-		dir:     dir,
-		buffer:  logBuffer{pool: &s.pool},
-	}
+	l := s.newLog(st, dir)
 
 	s.topics.RLock()
 	defer s.topics.RUnlock()

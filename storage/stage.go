@@ -86,15 +86,7 @@ func (s *logSet) stage(st ReplicaState, reset uint64, start LogStart, resume boo
 	if err != nil {
 		return nil, err
 	}
-
-	l := &Log{
-		logs:    s,
-		group:   st.Group,
-		replica: st.Replica,
-		rel:     st.Dir,
-		dir:     dir,
-		buffer:  logBuffer{pool: &s.pool},
-	}
+	l := s.newLog(st, dir)
 	l.begin(st.Log, truncationPlan{})
 
 	s.topics.RLock()

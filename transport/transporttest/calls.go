@@ -88,6 +88,16 @@ func blockingCall(t *check, began chan<- context.Context, ended chan<- error) fu
 	}
 }
 
+// beginCall makes a call from a to b in the background. The channel receives its error.
+func beginCall(t *check, a, b *node, method string) <-chan error {
+	result := make(chan error, 1)
+	go func() {
+		_, err := a.Call(lasting(t), b.Addr(), method, nil)
+		result <- err
+	}()
+	return result
+}
+
 func callDeadline(t *check, net Network) {
 	began := make(chan context.Context, 1)
 	ended := make(chan error, 1)
@@ -294,11 +304,7 @@ func closeServer(t *check, net Network) {
 	ended := make(chan error, 1)
 	a, b := two(t, net, blockingCall(t, began, ended))
 
-	result := make(chan error, 1)
-	go func() {
-		_, err := a.Call(lasting(t), b.Addr(), "m", nil)
-		result <- err
-	}()
+	result := beginCall(t, a, b, "m")
 	next(t, began)
 
 	require.NoError(t, b.Close())
@@ -328,11 +334,7 @@ func callOnce(t *check, net Network) {
 	_, err := a.Call(within(t), b.Addr(), "first", nil)
 	require.NoError(t, err)
 
-	result := make(chan error, 1)
-	go func() {
-		_, err := a.Call(lasting(t), b.Addr(), "once", nil)
-		result <- err
-	}()
+	result := beginCall(t, a, b, "once")
 	next(t, began)
 
 	require.NoError(t, b.Close())
@@ -362,11 +364,7 @@ func closeCaller(t *check, net Network) {
 	ended := make(chan error, 1)
 	a, b := two(t, net, blockingCall(t, began, ended))
 
-	result := make(chan error, 1)
-	go func() {
-		_, err := a.Call(lasting(t), b.Addr(), "m", nil)
-		result <- err
-	}()
+	result := beginCall(t, a, b, "m")
 	next(t, began)
 
 	require.NoError(t, a.Close())
@@ -419,11 +417,7 @@ func brokenCallOnce(t *check, net Network) {
 	}
 	eventually(t, "a call succeeds", reachable) // some clients retry only on a reused connection
 
-	result := make(chan error, 1)
-	go func() {
-		_, err := a.Call(lasting(t), b.Addr(), "once", nil)
-		result <- err
-	}()
+	result := beginCall(t, a, b, "once")
 	eventually(t, "the call is executed", func() bool { return executed.Load() > 0 })
 
 	if net.Break != nil {

@@ -199,7 +199,14 @@ func readUntilError(s transport.Stream) error {
 	}
 }
 
-func streamBroken(t *check, net Network) {
+// An openStream is a stream from a to b whose handler has responded, and now reads until the stream ends.
+type openStream struct {
+	transport.Stream
+	a, b  *node
+	ended <-chan error // the handler's read error, once its context has ended too
+}
+
+func greetedStream(t *check, net Network) openStream {
 	ended := make(chan error, 1)
 	a, b := two(t, net, func(n *node) {
 		n.stream = func(ctx context.Context, _ transport.Peer, _ string, s transport.Stream) error {
@@ -214,37 +221,27 @@ func streamBroken(t *check, net Network) {
 	s := open(t, a, b, "m")
 	_, err := io.ReadFull(s, make([]byte, 5))
 	require.NoError(t, err)
+	return openStream{Stream: s, a: a, b: b, ended: ended}
+}
 
-	require.NoError(t, b.Close())
-	err = readUntilError(s)
-	require.ErrorIs(t, err, transport.ErrInterrupted)
-	require.NotErrorIs(t, err, io.EOF)
-	err = next(t, ended)
-	require.ErrorIs(t, err, transport.ErrInterrupted)
-	require.NotErrorIs(t, err, io.EOF)
+func streamBroken(t *check, net Network) {
+	s := greetedStream(t, net)
+
+	require.NoError(t, s.b.Close())
+	for _, err := range []error{readUntilError(s), next(t, s.ended)} {
+		require.ErrorIs(t, err, transport.ErrInterrupted)
+		require.NotErrorIs(t, err, io.EOF)
+	}
 }
 
 func streamOpenerCloses(t *check, net Network) {
-	ended := make(chan error, 1)
-	a, b := two(t, net, func(n *node) {
-		n.stream = func(ctx context.Context, _ transport.Peer, _ string, s transport.Stream) error {
-			_, _ = s.Write([]byte("hello"))
-			err := readUntilError(s)
-			<-ctx.Done()
-			put(t, ended, err)
-			return err
-		}
-	})
+	s := greetedStream(t, net)
 
-	s := open(t, a, b, "m")
-	_, err := io.ReadFull(s, make([]byte, 5))
-	require.NoError(t, err)
-
-	require.NoError(t, a.Close())
-	err = readUntilError(s)
+	require.NoError(t, s.a.Close())
+	err := readUntilError(s)
 	require.ErrorIs(t, err, transport.ErrInterrupted)
 	require.ErrorIs(t, err, transport.ErrClosed)
-	require.ErrorIs(t, next(t, ended), transport.ErrInterrupted)
+	require.ErrorIs(t, next(t, s.ended), transport.ErrInterrupted)
 }
 
 func streamContext(t *check, net Network) {
@@ -277,23 +274,10 @@ func streamContext(t *check, net Network) {
 }
 
 func streamClosed(t *check, net Network) {
-	ended := make(chan error, 1)
-	a, b := two(t, net, func(n *node) {
-		n.stream = func(ctx context.Context, _ transport.Peer, _ string, s transport.Stream) error {
-			_, _ = s.Write([]byte("hello"))
-			err := readUntilError(s)
-			<-ctx.Done()
-			put(t, ended, err)
-			return err
-		}
-	})
-
-	s := open(t, a, b, "m")
-	_, err := io.ReadFull(s, make([]byte, 5))
-	require.NoError(t, err)
+	s := greetedStream(t, net)
 
 	require.NoError(t, s.Close())
-	require.ErrorIs(t, next(t, ended), transport.ErrInterrupted)
+	require.ErrorIs(t, next(t, s.ended), transport.ErrInterrupted)
 }
 
 func streamCloseFrees(t *check, net Network) {
