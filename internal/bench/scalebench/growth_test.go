@@ -175,6 +175,12 @@ func TestASecondNodeHasACopyButNoVoteUntilAThirdJoins(t *testing.T) {
 		require.Contains(c.T, problemsOf(c), "writes do not wait for it")
 		require.NotContains(c.T, problemsOf(c), "move_stuck")
 
+		// The waiting move may never end, so another must be refused instead of retried.
+		members := c.Node(0).Cluster().Members
+		err := c.Node(0).MoveReplica(c.T.Context(), stele.TopicPartition{Topic: "greetings"}, members[0].Name, members[1].Name)
+		require.Equal(c.T, stele.OutcomeRefused, stele.OutcomeOf(err))
+		require.ErrorContains(c.T, err, "moves only once a third node has one too")
+
 		// The metadata has two voters, so the producer must get its ID first.
 		ctx, cancel := context.WithTimeout(c.T.Context(), 5*time.Second)
 		defer cancel()
