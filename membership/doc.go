@@ -238,9 +238,8 @@
 // block the upgrade, because its new incarnation counts instead after the usual replacement
 // timeout. A lost member without a new incarnation blocks the upgrade for ten minutes.
 //
-// A caller that does not know its peer's release sends the newest encoding of a request. If the
-// peer does not support it, the request has no effect, and the caller sends the result of
-// OlderForm. Calls reports the cluster version that introduced each method.
+// A request that a peer does not support has no effect. Calls reports the cluster version that
+// introduced each method.
 //
 // # Concurrency
 //

@@ -7,8 +7,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// Bootstrap on request adds one kind of request to Method. Releases before cluster version 8 refuse
-// it. The notation is that of format.go:
+// Bootstrap on request adds one kind of request to Method. The notation is that of format.go:
 //
 //	reservation = 1 5 founder:nonce token(16)
 //	candidate   = 1 member(1) observer(1) reserving(1) name:str addr:str nonce hash(32) bound:nonce token(16)

@@ -18,7 +18,7 @@ import (
 // Notation and records are those of format.go.
 //
 //	request   version:1 since linearizable:bool at-least wait-ms term leader
-//	response  version:1 refused:bool (has n name:str | update)
+//	response  version:1 zero:1 update
 //	update    responder term leader index changed-at cluster newest conf
 //	          n (member-record liveness)
 //	          n (epoch recovery)
@@ -34,9 +34,6 @@ import (
 // since, and it has the request's term and leader.
 //
 // The last deleted ID is zero if the member has left topics out; see mirror_filter.go.
-//
-// A member of an older release refuses below cluster version 5, and names those that hold the
-// version back.
 const MethodPoll = "meta.mirror"
 
 const (
@@ -73,8 +70,6 @@ func decodeMirrorRequest(b []byte) (q mirrorRequest, err error) {
 // A mirrorUpdate brings a non-member's copy of the metadata to the state at index. It applies to
 // any copy at or after the index named in the request.
 type mirrorUpdate struct {
-	refusal *ClusterVersionError // if set, the other fields are not
-
 	responder        raftlog.NodeID
 	term             raftlog.Term
 	leader           raftlog.ReplicaID
@@ -88,15 +83,7 @@ type mirrorUpdate struct {
 }
 
 func (u *mirrorUpdate) encode() []byte {
-	b := codec.AppendBool([]byte{mirrorVersion}, u.refusal != nil)
-	if e := u.refusal; e != nil {
-		b = appendUint(appendUint(b, e.Has), uint64(len(e.Behind)))
-		for _, name := range e.Behind {
-			b = codec.AppendBytes(b, name)
-		}
-		return b
-	}
-
+	b := []byte{mirrorVersion, 0}
 	for _, v := range [...]uint64{uint64(u.responder), uint64(u.term), uint64(u.leader), uint64(u.index), uint64(u.changedAt)} {
 		b = appendUint(b, v)
 	}
@@ -144,11 +131,7 @@ func decodeMirrorUpdate(b []byte) (*mirrorUpdate, error) {
 	u := &mirrorUpdate{}
 	d.Version(mirrorVersion)
 	if d.Bool() {
-		u.refusal = &ClusterVersionError{Needs: OldestVersion, Has: d.Uvarint()}
-		for range d.Count(1) {
-			u.refusal.Behind = append(u.refusal.Behind, d.String(maxMemberName))
-		}
-		return u, d.End()
+		d.Failf("the member runs a release that is too old")
 	}
 
 	u.responder = raftlog.NodeID(d.Uvarint())

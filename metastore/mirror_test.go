@@ -129,26 +129,22 @@ func goldenMirrorUpdate() *mirrorUpdate {
 	}
 }
 
-var goldenMirrorRefusal = &mirrorUpdate{refusal: &ClusterVersionError{Needs: OldestVersion, Has: 4, Behind: []string{"b"}}}
-
 func TestGoldenMirror(t *testing.T) {
 	q, err := decodeMirrorRequest(goldenMirrorRequest().encode())
 	require.NoError(t, err)
 	require.Equal(t, goldenMirrorRequest(), q)
-	lines := []string{hex.EncodeToString(q.encode())}
-	for _, u := range []*mirrorUpdate{goldenMirrorUpdate(), goldenMirrorRefusal} {
-		got, err := decodeMirrorUpdate(u.encode())
-		require.NoError(t, err)
-		require.Equal(t, u, got)
-		lines = append(lines, hex.EncodeToString(u.encode()))
-	}
+
+	u, err := decodeMirrorUpdate(goldenMirrorUpdate().encode())
+	require.NoError(t, err)
+	require.Equal(t, goldenMirrorUpdate(), u)
+
+	lines := []string{hex.EncodeToString(q.encode()), hex.EncodeToString(u.encode())}
 	golden(t, "mirror.v5", strings.Join(lines, "\n")+"\n")
 }
 
 func FuzzMirror(f *testing.F) {
 	f.Add(goldenMirrorRequest().encode())
 	f.Add(goldenMirrorUpdate().encode())
-	f.Add(goldenMirrorRefusal.encode())
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if q, err := decodeMirrorRequest(b); err == nil {
 			require.Equal(t, b, q.encode())

@@ -44,7 +44,7 @@ import (
 // A receipt says that more of a slow frame has arrived, and at what rate; see tcp_progress.go.
 //
 // A quiet ping asks for fewer pings, or agrees to them; see tcp_quiet.go. Its depth is 1 for deep, and 2 for light.
-// Releases up to 0.12.0 take both for a keep-alive, and 0.13.0 does so with a light one.
+// Release 0.13.0 takes a light one for a keep-alive.
 //
 // An outcome is a status u8 (0 done, 1 handler error, 2 not executed), a code u8 + B, and a
 // message that fills the rest of the payload. "u8 + B" is a length byte followed by that many

@@ -99,9 +99,9 @@ func TestPruneKeepsAGroupWhoseConsumerIsCutOff(t *testing.T) {
 		h.idle(9 * time.Second)
 		require.Empty(h, get[api.Group](h, "GET /groups/billing").Members)
 
-		_, body := h.do("DELETE /groups?match=*", bearer) // as the command of release 0.12.0 sends it
+		_, body := h.do("DELETE /groups?match=*", bearer)
 		require.Contains(h, get[[]string](h, "GET /groups"), "billing")
-		require.Contains(h, body, "with a command newer than 0.12.0")
+		require.Contains(h, body, "unused-for is missing")
 
 		get[api.OrderAnswer](h, prune)
 		require.Equal(h, []string{"billing"}, get[[]string](h, "GET /groups"))

@@ -166,12 +166,11 @@ func (c *Clock) Serve(request []byte) ([]byte, error) {
 	if len(request) == 0 {
 		return response, nil
 	}
-	topic, format, err := decodeRequest(request)
+	topic, err := decodeRequest(request)
 	if err != nil {
 		return nil, raftlog.Refused(err)
 	}
 	if l := c.lineOf(topic); l != nil {
-		l.limit(format)
 		response = l.append(response)
 	}
 	return response, nil

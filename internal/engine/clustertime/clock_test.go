@@ -15,13 +15,12 @@ func TestNothingIsOldBeforeTheTimeIsKnown(t *testing.T) {
 	require.Negative(t, New(&local.Env{Clock: clock.System()}).Cutoff(time.Hour))
 }
 
-func TestClientsOfOlderReleasesGetNoHold(t *testing.T) {
-	for _, format := range []byte{version, withHold, withSetback} {
-		c := New(&local.Env{Clock: clock.System()})
-		c.current.Store(&anchor{line{steady: span{epoch, epoch}, hold: maxTime, setback: day, restored: 1}, time.Now()})
-		c.past.Store(new(cachedPast))
-		response, err := c.Serve([]byte{format, 0})
-		require.NoError(t, err)
-		require.Equal(t, format, response[len(wire.EncodeClock(time.Time{}))])
-	}
+func TestAResponseHasTheWholeLine(t *testing.T) {
+	c := New(&local.Env{Clock: clock.System()})
+	c.current.Store(&anchor{line{steady: span{epoch, epoch}, hold: maxTime, setback: day, restored: 1}, time.Now()})
+	c.past.Store(new(cachedPast))
+
+	response, err := c.Serve([]byte{withSetback, 0})
+	require.NoError(t, err)
+	require.EqualValues(t, withSetback, response[len(wire.EncodeClock(time.Time{}))])
 }

@@ -21,11 +21,10 @@ import (
 //	response  the node's clock, in Unix ms (8) | line, if it has one
 //
 // Requests and responses are those of wire.MethodTime. The line is that of the topic's store, or
-// of the cluster if the topic is empty. Older releases send the address alone and get the clock
-// alone, and ignore the rest of a request.
+// of the cluster if the topic is empty. A request with the address alone gets the clock alone.
 //
-// Versions 2 and 3 need cluster versions 7 and 8. A line has the lowest that holds its fields, and in a response
-// at most that of the request, since clients can be of older releases.
+// Versions 2 and 3 need cluster versions 7 and 8. A line has the lowest that holds its fields, and a request
+// has the highest that its sender can read.
 //
 // From cluster version 6, the metadata has these settings:
 //
@@ -74,18 +73,6 @@ func (l *line) format() byte {
 		return withHold
 	}
 	return version
-}
-
-// limit clears the fields that a version lacks.
-func (l *line) limit(format byte) {
-	if format < withSetback {
-		l.setback = 0
-		l.restored = 0
-	}
-	if format < withHold {
-		l.hold = 0
-		l.floor = 0
-	}
 }
 
 func readVersion(d *codec.Decoder) byte {
@@ -141,16 +128,16 @@ func decodeLine(b []byte) (*line, error) {
 	return l, d.End()
 }
 
-func encodeRequest(topic string, format byte) []byte {
-	return codec.AppendBytes(append(wire.Address{}.Append(nil, 0), format), topic)
+func encodeRequest(topic string) []byte {
+	return codec.AppendBytes(append(wire.Address{}.Append(nil, 0), withSetback), topic)
 }
 
 // decodeRequest decodes what follows the address.
-func decodeRequest(b []byte) (topic string, format byte, _ error) {
+func decodeRequest(b []byte) (topic string, _ error) {
 	d := codec.NewDecoder(b, errMalformed)
-	format = readVersion(&d)
+	readVersion(&d)
 	topic = d.String(storage.MaxNameLength)
-	return topic, format, d.End()
+	return topic, d.End()
 }
 
 // decodeResponse returns a nil line if the node has none.

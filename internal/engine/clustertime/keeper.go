@@ -237,7 +237,7 @@ func (c *Clock) poll(ctx context.Context, nodes []raftlog.NodeID, topic string, 
 
 	ctx, cancel := clock.CancelAfter(ctx, callTimeout)
 	defer cancel()
-	request := encodeRequest(topic, withSetback)
+	request := encodeRequest(topic)
 	var (
 		calls sync.WaitGroup
 		mu    sync.Mutex

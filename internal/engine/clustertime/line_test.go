@@ -97,14 +97,13 @@ func FuzzFormats(f *testing.F) {
 		"010301000102c801ca010301640e08":         l.append(nil),
 		"020301000102c801ca010301640e080a0c":     held.append(nil),
 		"030301000102c801ca010301640e080a0c0e08": setBack.append(nil),
-		"010161":                                 encodeRequest("a", version)[len(encodeRequest("", version))-2:],
-		"020161":                                 encodeRequest("a", withHold)[len(encodeRequest("", withHold))-2:],
+		"030161":                                 encodeRequest("a")[len(encodeRequest(""))-2:],
 	} {
 		require.Equal(f, golden, hex.EncodeToString(data))
 		f.Add(data)
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
-		_, _, _ = decodeRequest(data)
+		_, _ = decodeRequest(data)
 		_, _, _ = decodeResponse(data)
 		if l, err := decodeLine(data); err == nil {
 			again, err := decodeLine(l.append(nil))

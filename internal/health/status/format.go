@@ -6,24 +6,21 @@ import (
 	"fmt"
 )
 
-// Method requests a node's Report. Releases before cluster version 4 refuse it as
-// unsupported. The request is empty, and the response is:
+// Method requests a node's Report. The request is empty, and the response is:
 //
 //	offset  size
 //	0       1     version, 1
 //	1             the Report as JSON; unknown fields are ignored
 const Method = "status.report"
 
-// BriefRequest, as the request of Method, asks only for the fields of a Brief. Releases up to 0.6.1
-// ignore it, and send their whole report.
+// BriefRequest, as the request of Method, asks only for the fields of a Brief.
 const BriefRequest = "brief"
 
-// GraceRequest, as the request of Method, asks only for Report.DeleteGrace. Releases up to 0.12.0
-// ignore it, and send their whole report, which lacks that field.
+// GraceRequest, as the request of Method, asks only for Report.DeleteGrace.
 const GraceRequest = "grace"
 
-// MethodProblems gives a member all of a client's problems. Older releases refuse it, and nothing is
-// stored. The request is a Report in the format above with only Problems set, and the response is empty.
+// MethodProblems gives a member all of a client's problems. The request is a Report in the format above
+// with only Problems set, and the response is empty.
 const MethodProblems = "status.problems"
 
 const version = 1

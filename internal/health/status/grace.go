@@ -21,7 +21,7 @@ type graceResponse struct {
 }
 
 // LongestGrace returns the longest DeleteGrace of the members that respond in time, all of which it asks at once.
-// The local node and releases up to 0.12.0 count as having none. If no member responds before ctx ends,
+// The local node counts as having none. If no member responds before ctx ends,
 // the error has the outcome Retry.
 func (s Source) LongestGrace(ctx context.Context, members []metastore.Member) (time.Duration, error) {
 	var calls sync.WaitGroup

@@ -138,7 +138,7 @@ type ConsumerGroup struct {
 	Revision    uint64 `json:",omitempty"` // changes when a member joins or leaves
 	Kafka       bool   `json:",omitempty"` // its members are Kafka clients
 	// Unused is a time for which the group has had no members and no change. The true time may be longer,
-	// because a leader counts only its own term. Releases up to 0.12.0 report none.
+	// because a leader counts only its own term.
 	Unused time.Duration `json:",omitempty"`
 }
 

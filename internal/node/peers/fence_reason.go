@@ -82,7 +82,7 @@ func (n *Network) handleFenceReason(_ context.Context, q request) ([]byte, error
 
 // requestFenceReason queries the peers for the reason why this node is fenced. It returns f, with the plan
 // ID added if the plan includes this node. The first definite response counts. Unresponsive
-// peers and older releases are ignored.
+// peers are ignored.
 func (n *Network) requestFenceReason(ctx context.Context, f *fenced) Fencing {
 	r := n.roster.Load()
 	if r == nil || isClient(uint64(r.self)) {

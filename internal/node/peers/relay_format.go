@@ -16,10 +16,10 @@ import (
 //
 // A probe is a call with an empty request. The response is:
 //
-//	version 1 | responder's node v | disk 1 | count v | node that it can relay to v ... | watchable 1
+//	version 1 | responder's node v | disk 1 | count v | node that it can relay to v ... | one 1
 //
-// disk is 0, or the metastore.Impairment DiskFull or DiskFailing. watchable is 1, or is left out by a
-// release without watchMethod, which is then not called.
+// disk is 0, or the metastore.Impairment DiskFull or DiskFailing. Without the last byte,
+// release 0.13.0 would not watch the responder.
 //
 // A watch is a call whose request is empty, or the byte 1 if it is to be held; see package quiet. Releases
 // up to 0.13.0 ignore the request. The response is empty while the responder runs, and is a probe's
@@ -54,10 +54,9 @@ const (
 var errMalformed = raftlog.Refused(errors.New("stele: malformed relay message"))
 
 type probeReply struct {
-	node      raftlog.NodeID
-	disk      metastore.Impairment
-	reaches   []raftlog.NodeID
-	watchable bool
+	node    raftlog.NodeID
+	disk    metastore.Impairment
+	reaches []raftlog.NodeID
 }
 
 func (r probeReply) encode() []byte {
@@ -66,10 +65,7 @@ func (r probeReply) encode() []byte {
 	for _, node := range r.reaches {
 		b = binary.AppendUvarint(b, uint64(node))
 	}
-	if r.watchable {
-		b = append(b, 1)
-	}
-	return b
+	return append(b, 1)
 }
 
 // decodeProbeReply ignores trailing bytes, which a later release may add.
@@ -84,7 +80,6 @@ func decodeProbeReply(b []byte) (r probeReply, err error) {
 	for range d.Count(1) {
 		r.reaches = append(r.reaches, raftlog.NodeID(d.Uvarint()))
 	}
-	r.watchable = d.Len() > 0 && d.Byte() == 1
 	return r, d.Err()
 }
 

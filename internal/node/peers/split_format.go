@@ -17,9 +17,6 @@ import (
 //
 // The handler fails with a code of splitCode and the remainder in hexadecimal. The caller then
 // calls partMethod with a remainder, and gets the next bytes, until it lacks none.
-//
-// This needs no cluster version. A release that does not know the code reports an unknown outcome,
-// as it does for any oversized response, and is never asked for a part.
 const (
 	partMethod = "link.part"
 	splitCode  = "split "

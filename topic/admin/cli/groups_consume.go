@@ -7,7 +7,6 @@ import (
 	"io"
 	"net/http"
 	"net/url"
-	"strings"
 	"time"
 
 	"github.com/stelelog/stele"
@@ -44,7 +43,7 @@ func (f *flags) joinGroup(ctx context.Context, c *client.Client, group, action s
 		defer context.AfterFunc(joining, cancel)() // -timeout bounds only the join
 		m.addr = addr
 		response, err = c.Do(stream, addr, http.MethodPost, group+action, query, nil)
-		return retryIfOutdated(err, addr)
+		return err
 	})
 	if err != nil {
 		return err
@@ -70,18 +69,6 @@ func (f *flags) joinGroup(ctx context.Context, c *client.Client, group, action s
 		}
 	}
 	return ending
-}
-
-// retryIfOutdated passes over a node of release 0.12.0 or older, which would commit records before they are printed.
-func retryIfOutdated(err error, addr string) error {
-	if !hasCode(err, "invalid_request") || !strings.Contains(err.Error(), `unknown parameter "confirm"`) {
-		return err
-	}
-	return &client.RemoteError{
-		Outcome:  stele.OutcomeRetry,
-		Text:     addr + " runs an older release, which commits records before they are printed: upgrade it, or add an upgraded node to -http",
-		Answered: true,
-	}
 }
 
 // readBatches passes on the batches of a response, and returns the error that has ended the response.

@@ -398,7 +398,7 @@ func (p *producing) send(ctx context.Context, batch []line) (rest []line, why, e
 	return rest, why, nil
 }
 
-// isInvalid reports whether a line was refused for its own content. Nodes of older releases do not say so.
+// isInvalid reports whether a line was refused for its own content.
 func isInvalid(err error) bool {
 	return err != nil && client.RemoteOutcome(err) == stele.OutcomeRefused && strings.HasPrefix(err.Error(), api.InvalidRecord)
 }

@@ -23,7 +23,7 @@ func runCreate(ctx context.Context, args []string, io console) error {
 	keep := keepFlags(f)
 	compaction := compactionFlags(f)
 
-	others := *operation("createTopic") // the flags above go in the body, which older nodes understand too
+	others := *operation("createTopic") // the flags above go in the body
 	others.Params = slices.DeleteFunc(others.Params, func(p server.Param) bool { return f.Lookup(p.Flag) != nil })
 	settings := f.params(&others)
 

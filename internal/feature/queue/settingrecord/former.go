@@ -59,7 +59,7 @@ func (f FormerTopics) put(ctx context.Context, name string, present bool) error 
 		names, from := f.read()
 		names = slices.DeleteFunc(names, func(other string) bool { return other == name })
 		if present {
-			names = slices.Insert(names, 0, name) // releases up to 0.7.0 read only the first
+			names = slices.Insert(names, 0, name) // the oldest is dropped beyond maxFormer
 		}
 
 		to := ""

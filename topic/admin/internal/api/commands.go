@@ -18,7 +18,7 @@ func (e Effect) WithFlags(flags string) Effect {
 	return e
 }
 
-// quotedCommand matches a command between backquotes. Nodes up to release 0.12.0 leave a name's backquote between single quotes.
+// quotedCommand matches a command between backquotes. A backquote between single quotes does not end it.
 var quotedCommand = regexp.MustCompile("`(?:stele|{cli}) [a-z](?:\\\\'|[^`']|'[^']*')*`")
 
 // AddFlags adds flags to each command between backquotes that calls a node. callsNode gets the words after the

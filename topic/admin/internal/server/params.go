@@ -30,7 +30,6 @@ import (
 //	help    its description; a word in angle brackets names the value of its flag
 //	flag    its name on the command line, if that differs
 //	max     the limit of an integer
-//	advice  what to do if a required parameter is missing, for one that older commands do not send
 //
 // The field is a string, bool, integer, time.Duration, Bytes or encoding.TextUnmarshaler, or a
 // pointer to one, which stays nil if the parameter is absent.
@@ -41,7 +40,6 @@ type Param struct {
 	Max              uint64       // of an integer
 
 	empty, private bool
-	advice         string
 	index          []int
 }
 
@@ -64,7 +62,6 @@ func paramsOf(in reflect.Type, route string) (all []Param) {
 			Max:     math.MaxInt64,
 			empty:   strings.Contains(options, "empty"),
 			private: strings.Contains(options, "private"),
-			advice:  f.Tag.Get("advice"),
 			index:   f.Index,
 		}
 		p.Help = strings.NewReplacer("<", "`", ">", "`").Replace(p.Help) // a tag cannot hold a backquote
@@ -98,8 +95,6 @@ func (o *Op) Parse(values url.Values) (_ any, timeout time.Duration, _ error) {
 			if err := p.set(in.Elem().FieldByIndex(p.index), text); err != nil {
 				return nil, 0, badRequest("%v", err)
 			}
-		case p.Required && p.advice != "":
-			return nil, 0, badRequest("%s is missing: %s", p.Name, p.advice)
 		case p.Required:
 			return nil, 0, badRequest("%s is missing", p.Name)
 		}
