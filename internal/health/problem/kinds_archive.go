@@ -34,32 +34,32 @@ var (
 	ArchiveShared = &Kind{
 		Code:     "archive_shared",
 		Critical: true,
-		Title:    "Another cluster has written to the archive's store",
-		Advice: "Each cluster writes its own history, which is a series of restore points. " +
-			"First find out which history has the right data, with `stele archive histories` and `stele archive read`. " +
-			"It may be the other cluster's history. " +
-			"Stop the wrong cluster or give it an archive location of its own, and only then delete its history. " +
-			"Until then, a restore must name the right history.",
+		Title:    "Another cluster has written to the archive location",
+		Advice: "Each cluster writes its own series of restore points. " +
+			"First find out which series has the right data, with `stele archive histories` and `stele archive read`. " +
+			"It may be the other cluster's series. " +
+			"Stop the wrong cluster or give it an archive location of its own, and only then delete its series. " +
+			"Until then, a restore must name the right series.",
 	}
 	ArchiveStoreDiffers = &Kind{
 		Code:     "archive_store_differs",
 		Critical: true,
-		Title:    "The archive's store on node {node} lacks the latest restore point",
+		Title:    "The archive location on node {node} lacks the latest restore point",
 		Advice: "Give all nodes the same archive location. If it is a shared directory, check that it is mounted. " +
-			"If the store that had the restore point is lost, run `stele archive disable`, " +
-			"and the cluster starts a new history of restore points.",
+			"If the location that had the restore point is lost, run `stele archive disable`, " +
+			"and the cluster starts a new series of restore points.",
 	}
 	ArchiveStoreUnusable = &Kind{
 		Code:     "archive_store_unusable",
 		Critical: true,
-		Title:    "The archive's store refuses node {node}",
+		Title:    "The archive location refuses node {node}",
 		Advice: "Waiting will not help. Check that the bucket exists, that the node may create, read, list and delete objects, " +
-			"and that the store supports conditional writes or hard links.",
+			"and that the location supports conditional writes or hard links.",
 	}
 	ArchiveStoreDown = &Kind{
 		Code:  "archive_store_down",
 		After: time.Minute,
-		Title: "Node {node} cannot reach the archive's store",
+		Title: "Node {node} cannot reach the archive location",
 		Advice: "Repair the bucket or directory that holds the archive, or this node's network or mount. " +
 			"Until then, the node cannot write the archive.",
 	}
@@ -77,10 +77,10 @@ var (
 	ArchiveRefused = &Kind{
 		Code:     "archive_refused",
 		Critical: true,
-		Title:    "The archive's store on node {node} lacks this cluster's label",
-		Advice: "Check that the archive's store is mounted. " +
-			"If the store belongs to another cluster, give this cluster a store of its own. " +
-			"If the store is new, label it with `stele archive init`.",
+		Title:    "The archive location on node {node} lacks this cluster's label",
+		Advice: "Check that the archive location is mounted. " +
+			"If it belongs to another cluster, give this cluster a location of its own. " +
+			"If it is new, label it with `stele archive init`.",
 	}
 	ArchiveReplaced = &Kind{
 		Code:     "archive_replaced",
@@ -88,16 +88,16 @@ var (
 		Title:    "Node {node} has old data: another cluster has replaced this one",
 		Advice: "To continue with the other cluster's data, stop all nodes, and start them as the detail says. " +
 			"To keep this cluster's data and give up the other cluster's data, " +
-			"run `stele archive reinstate -discard HISTORY` with the history named in the detail. " +
+			"run `stele archive reinstate -discard HISTORY` with the series named in the detail. " +
 			"Until then, nothing is archived.",
 	}
 	ArchiveAmbiguous = &Kind{
 		Code:     "archive_ambiguous",
 		Critical: true,
-		Title:    "The archive has a history that this cluster does not continue",
-		Advice: "A history is one cluster's series of restore points. If the history named in the detail has the right data, " +
+		Title:    "The archive has a series of restore points that this cluster does not continue",
+		Advice: "If the series named in the detail has the right data, " +
 			"empty all data directories and start the nodes with `-restore-archive HISTORY@latest`. " +
-			"Remove the history that has the wrong data with `stele archive delete`.",
+			"Remove the series that has the wrong data with `stele archive delete`.",
 	}
 	RestoreFailed = &Kind{
 		Code:     "restore_failed",
@@ -111,8 +111,8 @@ var (
 		OfClients: true,
 		After:     time.Minute,
 		Title:     "A restore on node {node} waits for its data",
-		Advice: "Make the archive's store reachable again, or check the command that sends the backup. " +
+		Advice: "Make the archive location reachable again, or check the command that sends the backup. " +
 			"The restore then continues where it stopped. " +
-			"After ten minutes without the store, the restore fails and must start over.",
+			"After ten minutes without it, the restore fails and must start over.",
 	}
 )

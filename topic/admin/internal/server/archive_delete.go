@@ -15,7 +15,7 @@ type historyRef struct {
 
 func deleteHistoryOp() declaration {
 	return unary("deleteHistory", "DELETE /archive/histories/{history}", Change, (*Server).deleteHistory,
-		"delete an old history from the archive's store\nA history is one cluster's series of restore points. "+
+		"delete an old history from the archive location\nA history is one cluster's series of restore points. "+
 			"You cannot delete this cluster's current history. If the deletion times out, repeat it.").
 		effect((*Server).deleteHistoryEffect).command("archive delete", printDone).op().confirm("history").needs(auth.Manage)
 }
