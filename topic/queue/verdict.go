@@ -31,8 +31,8 @@ func RetryAfter(delay time.Duration, err error) error {
 }
 
 // Snooze returns an error with which a handler postpones its message by delay, without using up
-// an attempt and without a log entry. delay is limited to between 0 and 7 days. Below cluster version
-// 6, it acts as [RetryAfter]. For both, a longer delay is logged, and listed as the problem delay_shortened.
+// an attempt and without a log entry. delay is limited to between 0 and 7 days. As with [RetryAfter],
+// a longer delay is logged, and listed as the problem delay_shortened.
 func Snooze(delay time.Duration) error {
 	limited := min(max(delay, 0), job.MaxWait)
 	return &job.Verdict{
