@@ -81,7 +81,7 @@ func anchors(t *testing.T, page string) (names []string) {
 }
 
 func TestLinks(t *testing.T) {
-	for _, page := range append(pages(t), "CHANGELOG.md", "internal/suite/README.md") {
+	for _, page := range append(pages(t), "CHANGELOG.md", "internal/suite/README.md", "internal/bench/README.md", "internal/bench/versus/results.md") {
 		for _, m := range localLink.FindAllStringSubmatch(prose(t, page), -1) {
 			target, anchor := page, m[2]
 			if m[1] != "" {
