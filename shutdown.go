@@ -38,7 +38,8 @@ const closeTimeout = 15 * time.Second
 // delivered and leadership is transferred: set the deadline that much before the process would be killed.
 //
 // The error joins those of both calls. After an error on a disposable member, keep its disk if you can.
-// Shutdown may be called again. Close ends its wait, and Abort interrupts all of it.
+// Shutdown may be called again, but reports undelivered records only once. Close ends its wait, and Abort
+// interrupts all of it.
 func (n *Node) Shutdown(ctx context.Context) error {
 	if err := checkContext(ctx, "Node.Shutdown"); err != nil {
 		return err
