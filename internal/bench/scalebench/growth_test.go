@@ -176,8 +176,7 @@ func TestASecondNodeHasACopyButNoVoteUntilAThirdJoins(t *testing.T) {
 		require.NotContains(c.T, problemsOf(c), "move_stuck")
 
 		// The waiting move may never end, so another must be refused instead of retried.
-		members := c.Node(0).Cluster().Members
-		err := c.Node(0).MoveReplica(c.T.Context(), stele.TopicPartition{Topic: "greetings"}, members[0].Name, members[1].Name)
+		err := c.Node(0).MoveReplica(c.T.Context(), stele.TopicPartition{Topic: "greetings"}, c.Member(0).Name, c.Member(second).Name)
 		require.Equal(c.T, stele.OutcomeRefused, stele.OutcomeOf(err))
 		require.ErrorContains(c.T, err, "moves only once a third node has one too")
 
