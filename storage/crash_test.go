@@ -190,7 +190,7 @@ func openTwice(seed uint64, cfg storage.Config) error {
 		w.setFault(func(op simfs.Op) error {
 			if op.Kind == simfs.OpSync && strings.Contains(op.Path, "journal/checkpoint.") {
 				n++
-				if n == 4 { // open synced three
+				if n == 3 { // the Open of a new directory has synced two
 					return fault
 				}
 			}
