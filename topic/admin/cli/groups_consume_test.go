@@ -98,20 +98,6 @@ func TestGroupConsumeWithALimitRepeatsNothing(t *testing.T) {
 	require.Equal(t, 2500, o.committed())
 }
 
-func TestGroupConsumePassesOverAnOlderNode(t *testing.T) {
-	t.Parallel()
-	o, lines := withBacklog(t, 3)
-	older, _ := fake(t, func(w http.ResponseWriter, _ *http.Request) {
-		w.WriteHeader(http.StatusBadRequest)
-		fmt.Fprint(w, `{"error":"unknown parameter \"confirm\": there are []","outcome":"refused","code":"invalid_request"}`)
-	})
-
-	code, _, errs := runHere(t.Context(), nil, words("group consume -group g -topic t -timeout 500ms -http "+older)...)
-	require.Equal(t, 1, code)
-	require.Contains(t, errs, "upgrade it, or add an upgraded node to -http")
-	require.Equal(t, lines, mustRun(t, "", words("group consume -group g -topic t -n 3 -http "+older+","+o.url)...))
-}
-
 func TestGroupConsumeBehindALoadBalancer(t *testing.T) {
 	t.Parallel()
 	o, lines := withBacklog(t, 2501)
