@@ -4,7 +4,7 @@ package main
 
 // These benchmarks give the table "Many small streams" in internal/bench/versus/results.md:
 //
-//	go test -tags integration ./examples/chat -run '^$' -bench . -benchtime 1x -count 3
+//	go test -tags integration ./examples/chat -run '^$' -bench . -benchtime 1x
 //
 // Each runs one node with default settings, and with its files in TMPDIR.
 
