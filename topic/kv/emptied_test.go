@@ -55,7 +55,7 @@ func storeBytes(t *testing.T, fs *simfs.FS) int64 {
 }
 
 func TestAnEmptiedStoreFreesItsDiskSpace(t *testing.T) {
-	longtest.SkipSlow(t)
+	longtest.Skip(t)
 	const (
 		keys       = 400
 		valueBytes = 32 << 10

@@ -78,7 +78,7 @@ func fillDisk(t *testing.T, disk *simfs.FS) {
 }
 
 func TestABlockedMirrorCostsLittleMoreThanAnIdleOne(t *testing.T) {
-	longtest.SkipSlow(t)
+	longtest.Skip(t)
 	small := stele.TopicConfig{Partitions: 1, MaxRecordBytes: 4096}
 	cases := map[string]struct {
 		direction direction

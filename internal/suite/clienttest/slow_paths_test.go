@@ -180,6 +180,7 @@ func TestAClientWorksOnASlowPath(t *testing.T) {
 }
 
 func TestANodeJoinsOnASlowPath(t *testing.T) {
+	longtest.Skip(t)
 	onSlowPaths(t, func(t *testing.T, w *wan, p path) {
 		w.tick = p.tick
 		resolver := path{lookup: p.lookup} // all machines share it
@@ -191,6 +192,7 @@ func TestANodeJoinsOnASlowPath(t *testing.T) {
 }
 
 func TestAClusterFormsAndRestartsWithAMemberOnASlowPath(t *testing.T) {
+	longtest.Skip(t)
 	onSlowPaths(t, func(t *testing.T, w *wan, p path) {
 		w.tick = p.tick
 		resolver := path{lookup: p.lookup} // all machines share it

@@ -102,6 +102,7 @@ func TestARebuildTakesASpareNodeWithoutWaiting(t *testing.T) {
 }
 
 func TestARebuildThatWaitsBlocksNothing(t *testing.T) {
+	longtest.Skip(t)
 	for name, test := range map[string]func(c slowRebuild){
 		"a new node": func(c slowRebuild) {
 			spare := c.Add()

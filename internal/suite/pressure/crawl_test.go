@@ -96,6 +96,7 @@ func (c *cluster) takesLessThan(limit time.Duration, call func()) {
 }
 
 func TestAReaderLeavesAReplicaThatCrawls(t *testing.T) {
+	longtest.Skip(t)
 	faults := map[string]func(c *cluster, source int){
 		"link of 256 kbit": func(c *cluster, source int) { c.network.SetLink(c.nameOf(source), thin(256)) },
 		"link of 64 kbit":  func(c *cluster, source int) { c.network.SetLink(c.nameOf(source), thin(64)) },
@@ -109,9 +110,6 @@ func TestAReaderLeavesAReplicaThatCrawls(t *testing.T) {
 	for fault, begin := range faults {
 		for name, read := range backlogReaders {
 			t.Run(fault+"/"+name, func(t *testing.T) {
-				if name != "reader" {
-					longtest.Skip(t)
-				}
 				onCluster(t, client, func(c *cluster) {
 					begin(c, c.sourceOfBacklog())
 					c.takesLessThan(12*time.Second, func() { read(c) })
@@ -148,6 +146,7 @@ func TestAReaderLeavesAReplicaThatCrawlsAfterItsOwnLinkDid(t *testing.T) {
 }
 
 func TestAReaderBehindAThinLinkReadsItsBacklogOnce(t *testing.T) {
+	longtest.Skip(t)
 	for name, l := range thinLinks() {
 		t.Run(name, func(t *testing.T) {
 			onCluster(t, client, func(c *cluster) {

@@ -143,7 +143,7 @@ func (withoutValues) Value(any) any { return nil }
 // readsOfEveryChange lists the beginnings of the names of the cells that run without the long suite.
 var readsOfEveryChange = []string{
 	"TestEveryWayToCatchUpOnAThinLink/readers/own_transport",
-	"TestGetsOnAThinLink/", // no other test notices if the reads of a store are hedged without a budget
+	"TestGetsOnAThinLink/50000_bytes_in_2s/", // no other test notices if the reads of a store are hedged without a budget
 }
 
 func runReadCell(t *testing.T, name string, kinds []networkKind, test func(thinNetwork)) {

@@ -229,7 +229,7 @@ func TestAFollowerBehindAThinLinkCatchesUp(t *testing.T) {
 }
 
 func TestAStoresSnapshotCrossesAThinLink(t *testing.T) {
-	longtest.SkipSlow(t)
+	longtest.Skip(t)
 	onCluster(t, member, func(c *cluster) {
 		const values, size = 8, 500 << 10
 		store, err := kv.Open(c.Ctx, c.Current(), "keys", kv.Config{HistoryBytes: 1 << 20})

@@ -40,6 +40,7 @@ func (c *cluster) stalledNodes() (nodes []string) {
 }
 
 func TestALeaderWhoseLinkCrawlsHandsOverUntilItIsRepaired(t *testing.T) {
+	longtest.Skip(t)
 	writers := map[string]func(c *cluster, leader int) *stele.Node{
 		"client":   func(c *cluster, _ int) *stele.Node { return c.Current() },
 		"follower": func(c *cluster, leader int) *stele.Node { return c.Node((leader + 1) % c.Len()) },
@@ -48,7 +49,6 @@ func TestALeaderWhoseLinkCrawlsHandsOverUntilItIsRepaired(t *testing.T) {
 	for name, writer := range writers {
 		for _, size := range []int{1 << 10, 8 << 10} {
 			t.Run(fmt.Sprint(name, " with records of ", size), func(t *testing.T) {
-				longtest.SkipSlow(t)
 				onCluster(t, client, func(c *cluster) {
 					slow := c.findLeader()
 					leader := c.Leader(orders, 0)

@@ -146,7 +146,7 @@ func (c *cluster) storeWith(r stele.Record) *kv.Store {
 }
 
 func TestEveryLargeCallCrossesAThinLinkOnce(t *testing.T) {
-	longtest.SkipSlow(t)
+	longtest.Skip(t)
 	const size = 500 << 10 // 16 s of the link, which is longer than CallTimeout
 
 	for name, prepare := range largeCalls {

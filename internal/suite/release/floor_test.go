@@ -34,8 +34,10 @@ func TestReleasedDirectoriesOpenWithoutOneMember(t *testing.T) {
 				switch {
 				case kind == "closed": // the crashed directory has the same formats, and a journal to replay
 					longtest.Skip(t)
-				case !strings.Contains(fixture, firstRelease):
+				case strings.Contains(fixture, lastRelease):
 					longtest.SkipSlow(t)
+				case !strings.Contains(fixture, firstRelease):
+					longtest.Skip(t)
 				}
 				synctest.Test(t, func(t *testing.T) { checkWithout(t, unpack(t, fixture, kind), (i+j)%3) })
 			})
