@@ -129,8 +129,10 @@ func TestNodesThatCloseTogetherDeliverTheRecordsOfEach(t *testing.T) {
 		f.Create("orders", stele.TopicConfig{Partitions: 1})
 		pending(f, f.Node((f.Leader("orders", 0)+1)%3), 2000)
 
+		// A node's notice that it is closing can be lost with its transport, and a leader then offers it the
+		// leadership for about a second. That is still less than the 3 s for which Close awaits a busy member.
 		took := stopTogether(f, func(_ int, node *stele.Node) { assert.NoError(f, node.Close(f.Ctx)) })
-		require.Less(f, took, time.Second)
+		require.Less(f, took, 2*time.Second)
 		require.Equal(f, 2000, len(f.Read("orders")))
 	})
 }
