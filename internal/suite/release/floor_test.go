@@ -99,6 +99,7 @@ func checkWithout(t *testing.T, dir string, lost int) {
 		checkVersion7(ctx, t, nodes[0], dir)
 		checkVersion8(ctx, t, nodes[0], dir)
 		checkVersion10(ctx, t, nodes[0], dir)
+		checkVersion12(ctx, t, nodes[0], dir)
 	}
 	require.Empty(t, logged.All())
 }

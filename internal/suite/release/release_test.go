@@ -117,8 +117,10 @@ func checkAndAppend(t *testing.T, dir string, n int) {
 		checkVersion8(ctx, t, nodes[n-Records], dir)
 		checkVersion10(ctx, t, nodes[n-Records], dir)
 		checkVersion11(ctx, t, nodes[n-Records], dir)
+		checkVersion12(ctx, t, nodes[n-Records], dir)
 		if n > Records {
 			resumeMail(ctx, t, nodes[0])
+			resumeVersion12(ctx, t, nodes[0], dir)
 		}
 	}
 	if has(dir, ReceiptFile) {

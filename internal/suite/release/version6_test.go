@@ -79,6 +79,8 @@ func restoreVersion6Backup(t *testing.T, fixture string) {
 		checkVersion7(ctx, t, node, dir)
 		checkVersion8(ctx, t, node, dir)
 		checkVersion10(ctx, t, node, dir)
+		checkVersion12(ctx, t, node, dir)
+		resumeVersion12(ctx, t, node, dir)
 		checkStage(ctx, t, node, lastStage)
 		resumeMail(ctx, t, node)
 	})
@@ -108,6 +110,8 @@ func restoreArchive(t *testing.T, fixture string) {
 				checkVersion7(ctx, t, node, dir)
 				checkVersion8(ctx, t, node, dir)
 				checkVersion10(ctx, t, node, dir)
+				checkVersion12(ctx, t, node, dir)
+				resumeVersion12(ctx, t, node, dir)
 				checkStage(ctx, t, node, want)
 				if want.queue.Paused {
 					resumeMail(ctx, t, node)

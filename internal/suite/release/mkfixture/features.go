@@ -53,6 +53,7 @@ func writeFeatures(ctx context.Context, dir string, node, spare *stele.Node) {
 	w.version8()
 	w.version10()
 	w.version11()
+	w.version12()
 	w.version6() // after those, so that its backup and archive hold their state
 	w.hold()
 	w.deliveries(spare)

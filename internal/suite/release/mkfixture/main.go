@@ -6,6 +6,7 @@ import (
 	"errors"
 	"flag"
 	"log"
+	"strings"
 	"time"
 
 	"github.com/stelelog/stele"
@@ -37,7 +38,7 @@ func run(dir string, crash bool) (err error) {
 			return err
 		}
 		if !crash {
-			defer func(n *stele.Node) { err = errors.Join(err, n.Close(ctx)) }(node)
+			defer func(n *stele.Node) { err = errors.Join(err, closeNode(ctx, n)) }(node)
 		}
 	}
 
@@ -60,6 +61,16 @@ func run(dir string, crash bool) (err error) {
 	}
 	writeFeatures(ctx, dir, node, spare)
 	return nil
+}
+
+func closeNode(ctx context.Context, node *stele.Node) error {
+	err := node.Close(ctx)
+
+	// The archive ends with the last stage of version6 on purpose, so it lacks the later writes.
+	if err != nil && strings.HasPrefix(err.Error(), "the node has closed, but the archive may lack") {
+		return nil
+	}
+	return err
 }
 
 // fill creates a topic and writes its records with every codec and producer kind.

@@ -26,7 +26,6 @@ func (w writer) version6() {
 
 	store := archive.Dir(filepath.Join(w.dir, release.ArchiveDir))
 	archiver := must(archive.Start(w.ctx, w.node, store, archive.Config{Every: time.Hour, MaxHold: year}))
-	defer archiver.Close()
 	var points []byte
 	endStage := func() {
 		check(archive.Sync(w.ctx, w.node))
@@ -64,7 +63,11 @@ func (w writer) version6() {
 	must(keys.DeletePrefix(w.ctx, "draft/"))
 	must(keys.Put(w.ctx, "sent", []byte("sent")))
 	must(scheduler.Cancel(w.ctx, release.WaitingID))
-	endStage()
+
+	// Close may write another point, and the last stage must have the archive's last one.
+	check(archive.Sync(w.ctx, w.node))
+	archiver.Close()
+	points = fmt.Appendln(points, must(archive.Find(w.ctx, store, archive.Query{})).Number)
 
 	check(os.WriteFile(filepath.Join(w.dir, release.PointsFile), points, 0o644))
 	w.backup(release.Version6Backup, backup.Config{})
