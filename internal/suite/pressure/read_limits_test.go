@@ -54,17 +54,18 @@ func TestReadersKeepTheirSpeedOnALongLink(t *testing.T) {
 				defer all.stop()
 				time.Sleep(roundTrip / 2) // so that no response arrives at the moment of a measurement
 
-				// A reader takes six round trips to open its partition and fetch 5 MB.
-				const perRound = readers * 5_000_000 / 6
+				// A reader takes seven round trips: one to open its partition, five to fetch 5 MB, and one more
+				// because a fetch ends with the first segment, after 4 MiB.
+				const perRound = readers * 5_000_000 / 7
 				speed := func(rounds int) int {
 					time.Sleep(time.Duration(rounds) * roundTrip)
 					total, _ := all.take()
 					return int(100 * total / int64(rounds*perRound))
 				}
 
-				first, later := speed(12), speed(12)
+				first, later := speed(14), speed(14)
 				t.Logf("the readers reach %d%% of the possible speed at first, and then %d%%", first, later)
-				assert.GreaterOrEqual(t, first, 60)
+				assert.GreaterOrEqual(t, first, 66) // the window may take five round trips to open
 				assert.GreaterOrEqual(t, later, 99)
 			})
 		})
