@@ -21,9 +21,25 @@ var intended = []change{{
 	reason:   "A commit waits until its records are in their topics, which is a second write.",
 }, {
 	releases: []string{"edc4da9a"},
-	scenario: `store-outage.*shutdown of member \d and \d more|shutdown of member \d and \d more.*store-outage`,
+	scenario: `transact.* patience 1\.\d x.* bursts of 20`,
+	figures:  "(transact|cluster)/[a-z]+/success",
+	reason:   "That write also occupies the transactor, so the last calls of a burst pass a tight deadline while they wait for one.",
+}, {
+	releases: []string{"edc4da9a"},
+	scenario: `; [34] members.*archive.*shutdown of member \d and \d more|store-outage.*shutdown of member \d and \d more`,
 	figures:  "service-stop/during/success",
-	reason:   "A stop that ends the majority returns an error if it cannot write the archive's last point.",
+	reason:   "A stop that ends the majority returns an error if the archive's last point may lack writes.",
+}, {
+	releases: []string{"edc4da9a"},
+	scenario: `shutdown of member \d and 1 more`,
+	figures:  "service-stop/during/median-ms|node_not_ready/during/listed",
+	reason:   "The second of two members waits 3 s for those that run jobs, and meanwhile reports that it is closed.",
+}, {
+	releases: []string{"edc4da9a"},
+	scenario: `^seed 70:`,
+	figures:  "lease/during/success",
+	reason: "That wait moves the loss of the majority to just before a renewal. The renewal commits when the majority " +
+		"returns, and the lease then lasts for another TTL.",
 }}
 
 // splitIntended separates the regressions from the figures that a listed change explains.

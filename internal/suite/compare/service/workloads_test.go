@@ -364,8 +364,10 @@ func leading(p *process) (handler, error) {
 		return leases.Run(p.ctx, "leader", lease.Options{}, func(ctx context.Context, _ lease.Token) error {
 			p.holders.Add(1)
 			defer p.holders.Add(-1)
+			p.t.Logf("%s: %s has the lease", time.Now().Format(time.StampMilli), p.nameOf(p.machine))
 
 			<-ctx.Done()
+			p.t.Logf("%s: %s no longer has the lease: %v", time.Now().Format(time.StampMilli), p.nameOf(p.machine), context.Cause(ctx))
 			if p.serves() {
 				p.ledger.add("lease", "lost", 1)
 			}
