@@ -152,7 +152,7 @@ func has(dir, name string) bool {
 }
 
 func TestReleasedBackupsRestore(t *testing.T) {
-	for _, release := range []string{"5b78e14", "6f787a1", "50933c56", "06d3e9c1", "ba08801a", "9a258495", "c964a50f", "cb53a8ee", "4597e233", "a9ec1f63", "99c75702", "7e73f899", "edc4da9a"} {
+	for _, release := range releasesSince(t, "5b78e14") {
 		t.Run(release, func(t *testing.T) { restoreBackups(t, "testdata/"+release+".zip") })
 	}
 }

@@ -10,7 +10,8 @@
 //	go run ./internal/suite/release/mkfixture -dir crashed -crash
 //	zip -r RELEASE.zip closed crashed
 //
-// Existing fixtures are never regenerated.
+// Then add the commit to .ci/releases, and make it the lastRelease of the tests. Existing fixtures are never
+// regenerated.
 package release
 
 import (

@@ -30,6 +30,20 @@ func TestMain(m *testing.M) { testmain.Virtual(m) }
 // lastRelease is the one whose directories the quick suite opens.
 const lastRelease = "edc4da9a"
 
+// releasesSince returns the commits of a release and of all later ones. It reads the list that CI upgrades from, so
+// that no test leaves out a new release.
+func releasesSince(t *testing.T, first string) (commits []string) {
+	list, err := os.ReadFile("../../../.ci/releases")
+	require.NoError(t, err)
+
+	for line := range strings.FieldsSeq(string(list)) {
+		commit, _, _ := strings.Cut(line, ":")
+		commits = append(commits, commit)
+	}
+	require.Contains(t, commits, first)
+	return commits[slices.Index(commits, first):]
+}
+
 func TestReleasedDirectoriesOpen(t *testing.T) {
 	fixtures, err := filepath.Glob("testdata/*.zip")
 	require.NoError(t, err)
@@ -118,6 +132,7 @@ func checkAndAppend(t *testing.T, dir string, n int) {
 		checkVersion10(ctx, t, nodes[n-Records], dir)
 		checkVersion11(ctx, t, nodes[n-Records], dir)
 		checkVersion12(ctx, t, nodes[n-Records], dir)
+		checkGrown(ctx, t, nodes[n-Records], dir)
 		if n > Records {
 			resumeMail(ctx, t, nodes[0])
 			resumeVersion12(ctx, t, nodes[0], dir)

@@ -58,6 +58,17 @@ func checkVersion12(ctx context.Context, t *testing.T, node *stele.Node, dir str
 	require.Equal(t, span(GrownTopic, 0, 0, Few), readAll(ctx, t, node, GrownTopic)[0])
 }
 
+// checkGrown checks the replicas of GrownTopic, if the fixture in dir has it. A restore places them anew.
+func checkGrown(ctx context.Context, t *testing.T, node *stele.Node, dir string) {
+	if !has(dir, Version12File) {
+		return
+	}
+
+	topic, err := node.DescribeTopic(ctx, GrownTopic)
+	require.NoError(t, err)
+	require.Len(t, topic.Partitions[0].Replicas, 3)
+}
+
 // resumeVersion12 finishes the job and the interrupted record of version12.go, if the fixture in dir has them.
 func resumeVersion12(ctx context.Context, t *testing.T, node *stele.Node, dir string) {
 	if !has(dir, Version12File) {

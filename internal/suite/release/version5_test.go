@@ -23,7 +23,7 @@ import (
 )
 
 func TestReleasedBackupsOfVersion5Restore(t *testing.T) {
-	for _, release := range []string{"6f787a1", "50933c56", "06d3e9c1", "ba08801a", "9a258495", "c964a50f", "cb53a8ee", "4597e233", "a9ec1f63", "99c75702", "7e73f899", "edc4da9a"} {
+	for _, release := range releasesSince(t, "6f787a1") {
 		t.Run(release, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				ctx := t.Context()

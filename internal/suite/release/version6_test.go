@@ -27,7 +27,7 @@ import (
 
 // sinceVersion6 runs a test on each fixture that has the state of version6.go.
 func sinceVersion6(t *testing.T, test func(t *testing.T, fixture string)) {
-	for _, release := range []string{"50933c56", "06d3e9c1", "ba08801a", "9a258495", "c964a50f", "cb53a8ee", "4597e233", "a9ec1f63", "99c75702", "7e73f899", "edc4da9a"} {
+	for _, release := range releasesSince(t, "50933c56") {
 		t.Run(release, func(t *testing.T) { test(t, "testdata/"+release+".zip") })
 	}
 }
