@@ -21,19 +21,19 @@ var intended = []change{{
 	reason:   "A commit waits until its records are in their topics, which is a second write.",
 }, {
 	releases: []string{"edc4da9a"},
-	scenario: `transact.* patience 1\.\d x.* bursts of 20`,
+	scenario: `^seed 56:`,
 	figures:  "(transact|cluster)/[a-z]+/success",
 	reason:   "That write also occupies the transactor, so the last calls of a burst pass a tight deadline while they wait for one.",
 }, {
 	releases: []string{"edc4da9a"},
-	scenario: `; [34] members.*archive.*shutdown of member \d and \d more|store-outage.*shutdown of member \d and \d more`,
+	scenario: `; [34] members.*shutdown of member \d and 1 more|store-outage.*shutdown of member \d and [2-4] more`,
 	figures:  "service-stop/during/success",
 	reason:   "A stop that ends the majority returns an error if the archive's last point may lack writes.",
 }, {
 	releases: []string{"edc4da9a"},
-	scenario: `shutdown of member \d and 1 more`,
+	scenario: `(queue|group).*shutdown of member \d and 1 more`,
 	figures:  "service-stop/during/median-ms|node_not_ready/during/listed",
-	reason:   "The second of two members waits 3 s for those that run jobs, and meanwhile reports that it is closed.",
+	reason:   "The second of two members waits 3 s for those with jobs or consumers, and meanwhile reports that it is closed.",
 }, {
 	releases: []string{"edc4da9a"},
 	scenario: `^seed 70:`,
