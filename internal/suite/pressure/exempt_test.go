@@ -114,7 +114,7 @@ func TestExemptCallsSucceedInAnOverloadedPartition(t *testing.T) {
 					err := call(ctx)
 
 					// Two batches may each wait 0.7 s in the queue, and one of them 0.8 s for a checkpoint.
-					// An asynchronous record also waits for two, if its producer has just sent another batch.
+					// An asynchronous record waits as long behind its producer's earlier batches.
 					twoBatches := name == "asynchronous" || strings.HasPrefix(name, "several batches")
 					if twoBatches && errors.Is(err, stele.ErrOutcomeUnknown) {
 						assert.Less(t, late.Add(1), int32(5), "half of the calls were sent, but late: %v", err)
