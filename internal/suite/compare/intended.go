@@ -37,7 +37,7 @@ var intended = []change{{
 }, {
 	releases: []string{"edc4da9a"},
 	scenario: `^seed 70:`,
-	figures:  "lease/during/success",
+	figures:  "lease/(during|after)/success",
 	reason: "That wait moves the loss of the majority to just before a renewal. The renewal commits when the majority " +
 		"returns, and the lease then lasts for another TTL.",
 }}
