@@ -40,6 +40,17 @@ var intended = []change{{
 	figures:  "lease/(during|after)/success",
 	reason: "That wait moves the loss of the majority to just before a renewal. The renewal commits when the majority " +
 		"returns, and the lease then lasts for another TTL.",
+}, {
+	releases: []string{"edc4da9a"},
+	scenario: `^seed 167:`,
+	figures:  "service-stop/during/success",
+	reason:   "Close now reports the records that it could not deliver. The only replica of their partition is cut off.",
+}, {
+	releases: []string{"edc4da9a"},
+	scenario: `^seed 176:`,
+	figures:  "produce-async/during/success",
+	reason: "The disks are freed within a second of the records' second timeout, and the builds start at different " +
+		"times. With outages of 15, 18, 22 or 26 s, they are level.",
 }}
 
 // splitIntended separates the regressions from the figures that a listed change explains.
