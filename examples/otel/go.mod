@@ -3,7 +3,7 @@ module github.com/stelelog/stele/examples/otel
 go 1.26.0
 
 require (
-	github.com/stelelog/stele v0.0.0-20270109065059-e0cf786ba387
+	github.com/stelelog/stele v0.0.0-20270110045920-8b354ff7f273
 	github.com/stretchr/testify v1.12.1
 	go.opentelemetry.io/otel v1.48.0
 	go.opentelemetry.io/otel/exporters/stdout/stdouttrace v1.48.0

@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/Azure/azure-sdk-for-go/sdk/azcore v1.23.3
-	github.com/stelelog/stele v0.0.0-20270109065059-e0cf786ba387
+	github.com/stelelog/stele v0.0.0-20270110045920-8b354ff7f273
 	github.com/stretchr/testify v1.12.1
 	gocloud.dev v0.51.0
 	google.golang.org/api v0.308.0
