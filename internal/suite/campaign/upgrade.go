@@ -17,8 +17,8 @@ import (
 const (
 	upgradeName = "upgrade"
 	// oldCommit is the last release, and oldVersion its newest cluster version.
-	oldCommit  = "edc4da9a"
-	oldVersion = 11
+	oldCommit  = "25fbe695"
+	oldVersion = 12
 )
 
 // buildOld builds the program of an earlier release from the history of the

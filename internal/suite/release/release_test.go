@@ -28,7 +28,7 @@ import (
 func TestMain(m *testing.M) { testmain.Virtual(m) }
 
 // lastRelease is the one whose directories the quick suite opens.
-const lastRelease = "edc4da9a"
+const lastRelease = "25fbe695"
 
 // releasesSince returns the commits of a release and of all later ones. It reads the list that CI upgrades from, so
 // that no test leaves out a new release.
