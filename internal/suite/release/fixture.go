@@ -10,8 +10,7 @@
 //	go run ./internal/suite/release/mkfixture -dir crashed -crash
 //	zip -r RELEASE.zip closed crashed
 //
-// Then add the commit to .ci/releases, and make it the lastRelease of the tests. Existing fixtures are never
-// regenerated.
+// Then add the commit to .ci/releases. Existing fixtures are never regenerated.
 package release
 
 import (

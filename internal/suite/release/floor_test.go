@@ -34,7 +34,7 @@ func TestReleasedDirectoriesOpenWithoutOneMember(t *testing.T) {
 				switch {
 				case kind == "closed": // the crashed directory has the same formats, and a journal to replay
 					longtest.Skip(t)
-				case strings.Contains(fixture, lastRelease):
+				case strings.Contains(fixture, lastRelease(t)):
 					longtest.SkipSlow(t)
 				case !strings.Contains(fixture, firstRelease):
 					longtest.Skip(t)

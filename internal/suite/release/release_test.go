@@ -27,8 +27,11 @@ import (
 
 func TestMain(m *testing.M) { testmain.Virtual(m) }
 
-// lastRelease is the one whose directories the quick suite opens.
-const lastRelease = "25fbe695"
+// lastRelease returns the commit of the newest release, whose directories the quick suite opens.
+func lastRelease(t *testing.T) string {
+	all := releasesSince(t, firstRelease)
+	return all[len(all)-1]
+}
 
 // releasesSince returns the commits of a release and of all later ones. It reads the list that CI upgrades from, so
 // that no test leaves out a new release.
@@ -51,7 +54,7 @@ func TestReleasedDirectoriesOpen(t *testing.T) {
 	for _, fixture := range fixtures {
 		for _, kind := range []string{"closed", "crashed"} {
 			t.Run(filepath.Base(fixture)+"/"+kind, func(t *testing.T) {
-				switch isLast := strings.Contains(fixture, lastRelease); {
+				switch isLast := strings.Contains(fixture, lastRelease(t)); {
 				case kind == "closed" && !isLast: // the crashed directory has the same formats, and a journal to replay
 					longtest.Skip(t)
 				case kind == "closed" || !isLast:
