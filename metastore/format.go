@@ -340,11 +340,13 @@ const (
 	typeSetDelay     CommandType = 82
 	typeStartPair    CommandType = 83
 	typeSetMoveWaits CommandType = 84
+	// typeVersion13 announces support for version 13 in the same way.
+	typeVersion13 CommandType = 85
 )
 
 // NewestCommand is the newest command type that this build supports. A node announces it when
 // joining and in heartbeats.
-const NewestCommand = typeSetMoveWaits
+const NewestCommand = typeVersion13
 
 // errMalformed is wrapped by every decoding error.
 var errMalformed = errors.New("metastore: malformed")

@@ -79,7 +79,7 @@ func TestVersionOneKnowsNothingOfVersionTwo(t *testing.T) {
 }
 
 func TestVersionOfCommandTypes(t *testing.T) {
-	for newest, version := range map[CommandType]uint64{0: 1, typeCreateLimited: 1, typeSeed: 1, typeRecover: 1, typeEndHold: 2, typeStateAgreed: 3, typeSettleTopics: 4, typeSetDeduplication: 5, typeCopyReplicas: 6, typeVersion7: 7, typeAdmitDisposable - 1: 7, typeAdmitDisposable: 8, typeIdentified: 9, typeVersion10: 10, typeVersion11: 11, NewestCommand: 12, NewestCommand + 1: 12} {
+	for newest, version := range map[CommandType]uint64{0: 1, typeCreateLimited: 1, typeSeed: 1, typeRecover: 1, typeEndHold: 2, typeStateAgreed: 3, typeSettleTopics: 4, typeSetDeduplication: 5, typeCopyReplicas: 6, typeVersion7: 7, typeAdmitDisposable - 1: 7, typeAdmitDisposable: 8, typeIdentified: 9, typeVersion10: 10, typeVersion11: 11, typeSetMoveWaits: 12, NewestCommand: 13, NewestCommand + 1: 13} {
 		require.Equal(t, version, VersionOf(newest), "%d", newest)
 	}
 	require.Equal(t, uint64(NewestVersion), VersionOf(NewestCommand))

@@ -246,6 +246,9 @@ func (m *model) needs() CommandType {
 	if m.version == 11 {
 		return typeVersion12 - 1
 	}
+	if m.version == 12 {
+		return typeVersion13 - 1
+	}
 	return NewestCommand
 }
 

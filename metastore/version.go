@@ -22,6 +22,7 @@ import (
 //	11 type 80          reports of those streams
 //	12 types up to 84   changing an attachment's delay; moves that add two replicas; new requests and
 //	                    commands of transactions and leases
+//	13 type 85          new commands of key-value stores
 //
 // A command is not proposed before the cluster has its version. If one reaches the log anyway,
 // it is rejected at apply, but builds that do not know its type can no longer use the state.
@@ -33,7 +34,7 @@ const (
 	OldestVersion = 9
 
 	// NewestVersion is the highest cluster version that this build supports.
-	NewestVersion = 12
+	NewestVersion = 13
 )
 
 // newestAt has the newest command type of each cluster version. A released entry never changes, so
@@ -51,6 +52,7 @@ var newestAt = [NewestVersion + 1]CommandType{
 	10: typeVersion10,
 	11: typeVersion11,
 	12: typeSetMoveWaits,
+	13: NewestCommand,
 }
 
 // VersionOf returns the highest cluster version supported by a build with the given newest

@@ -13,7 +13,7 @@ const module = "github.com/stelelog/stele"
 
 // release names this source: the last release, followed by "+unreleased" once anything has changed since.
 // The module's version cannot do that, because the repository has no tags and a build may lack VCS information.
-const release = "0.14.0"
+const release = "0.14.0+unreleased"
 
 // A build is the result of version.
 type build struct {
