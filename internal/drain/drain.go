@@ -16,22 +16,26 @@ var ErrHeld = fmt.Errorf("the worker is stopping: %w", context.Canceled)
 // A Gate admits calls of handlers. It is safe for concurrent use.
 type Gate struct {
 	stop   context.Context
-	cancel context.CancelFunc
+	cancel context.CancelCauseFunc
 
 	mu      sync.Mutex
 	running int
 }
 
 // Run calls loop, which must call its handlers through the gate. Once stop has ended, no more calls
-// begin. The loop's context ends when none is running any more, or after grace.
+// begin. The loop's context ends when none is running any more, after grace, or at a [Limit] of stop.
 func Run(stop context.Context, grace time.Duration, loop func(context.Context, *Gate) error) error {
-	ctx, cancel := context.WithCancel(context.WithoutCancel(stop))
-	defer cancel()
+	ctx, cancel := context.WithCancelCause(context.WithoutCancel(stop))
+	defer cancel(nil)
+
 	g := &Gate{stop: stop, cancel: cancel}
 	defer context.AfterFunc(stop, func() {
 		g.add(0)
-		_ = clock.Sleep(ctx, grace, nil)
-		cancel()
+
+		allowed, release := Allowed(stop)
+		defer release()
+		_ = clock.Sleep(ctx, grace, allowed.Done())
+		cancel(context.Cause(allowed))
 	})()
 	return loop(ctx, g)
 }
@@ -57,7 +61,7 @@ func (g *Gate) add(n int) bool {
 		g.running += n
 	}
 	if !open && g.running == 0 {
-		g.cancel()
+		g.cancel(nil)
 	}
 	return open
 }

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/drain"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -21,7 +22,7 @@ const (
 
 // Stop ends the workers' contexts and waits for them. Handlers given to Work and Consume first get
 // Config.Drain to finish. Stop then closes the service's producer. It does not close the node, and may
-// be repeated.
+// be repeated. If ctx derives from the context of a lease, the end of that lease ends the drain at once.
 //
 // Stop gives up 250 ms after ctx has ended, with an error that names the workers that still run. If ctx
 // was canceled and none of the application's functions is running, it waits for up to 10 seconds instead.
@@ -31,6 +32,7 @@ const (
 // deliver its records. Stop then waits another 250 ms for them, and returns an error if some are still pending.
 func (s *Service) Stop(ctx context.Context) error {
 	s.endLifetime()
+	go s.limitDrain(ctx) // the drain can outlast this call
 	s.awaitWorkers(ctx)
 
 	s.mu.Lock()
@@ -68,6 +70,18 @@ func (s *Service) UntilStop(ctx context.Context) (_ context.Context, cancel cont
 	return ctx, func() {
 		release()
 		end()
+	}
+}
+
+// limitDrain ends the handlers' drain when a lease of ctx ends. It returns then, or when all workers have.
+func (s *Service) limitDrain(ctx context.Context) {
+	allowed, release := drain.Allowed(ctx)
+	defer release()
+
+	select {
+	case <-allowed.Done():
+		s.endDrain(context.Cause(allowed))
+	case <-s.stopped:
 	}
 }
 
