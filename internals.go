@@ -26,6 +26,7 @@ func (n *Node) Internals() adapter.Node {
 		RequireMember: n.requireMember,
 		AnnounceStop:  n.announceStop,
 		SkipTurn:      n.turn.Skip,
+		EndWork:       n.endWork,
 		HasStopped:    n.net.HasStopped,
 		HoldClients:   n.net.HoldClients,
 		Logger:        n.cfg.Logger,

@@ -3,13 +3,15 @@ package stele
 import (
 	"context"
 	"time"
+
+	"github.com/stelelog/stele/internal/node/insync"
 )
 
 // lastPointTimeout bounds the archive's part in Close: two points, and the wait for other members between them.
 const lastPointTimeout = 6 * time.Second
 
-// writeLastPoint brings the archive up to date before a node closes, if the node has run an archiver. It takes at
-// most half of the time that ctx has left. checkArchived reports its failure.
+// writeLastPoint brings the archive up to date before a node closes, if the node has run an archiver. The point takes
+// at most half of the time that ctx has left. checkArchived reports its failure.
 func (n *Node) writeLastPoint(ctx context.Context) {
 	p := n.parts.Load()
 	if p == nil || n.client != nil || n.isClosed() || n.failure() != nil {
@@ -19,6 +21,12 @@ func (n *Node) writeLastPoint(ctx context.Context) {
 	if !archive.HasHadWriter() {
 		return
 	}
+
+	// The point comes after the wait, so that it has what the busy members write meanwhile. Frozen members would
+	// also refuse the jobs that this node returns, and each would lose an attempt.
+	n.turn.Skip() // or this member and one in WaitToStop would wait for each other
+	archive.AnnounceStop(insync.BusyTimeout + lastPointTimeout)
+	n.endWork(ctx)
 
 	limit := lastPointTimeout
 	if deadline, ok := ctx.Deadline(); ok {
@@ -31,7 +39,6 @@ func (n *Node) writeLastPoint(ctx context.Context) {
 	defer cancel()
 	defer context.AfterFunc(n.ctx, cancel)() // Abort ends n.ctx
 
-	n.turn.Skip() // or this member and one in WaitToStop would wait for each other
 	_ = archive.LastPoint(ctx, limit/3, n.net.HasStopped)
 }
 

@@ -329,9 +329,9 @@ func (n *Node) warnOfSkippedHandOver() {
 //     the workers take no jobs, and no failure of a handler counts as an attempt.
 //  2. Producers refuse new records, and get up to five seconds to deliver those that they hold. Their
 //     callbacks do not delay that. To allow more time, close the producers first.
-//  3. If the stop would cost a majority while another member has jobs, pending records or open consumers,
-//     Close waits up to three seconds for that member. Members that close together thus finish short jobs.
-//     For longer ones, use Shutdown.
+//  3. If the stop would cost a majority while another member has running handlers, pending records or records
+//     that a consumer has not committed, Close waits up to three seconds for that member. Members that close
+//     together thus finish short jobs. For longer ones, use Shutdown.
 //  4. It tries once to transfer each leadership. Calls in progress then fail with ErrClosed.
 //
 // If ctx is already canceled, as that of signal.NotifyContext is after a signal, Close instead takes up to
@@ -340,9 +340,9 @@ func (n *Node) warnOfSkippedHandOver() {
 // If records may not have been delivered, the error gives their number and has the outcome Unknown. It also
 // has any failure that [Producer.Close] would return for a producer that is still open.
 //
-// A node that has started an archiver has a last point written after the second step, in at most six
-// seconds. If its stop leaves no majority and the archive may lack writes, the first call returns an error
-// with the outcome Unknown.
+// A node that has started an archiver has a last point written after the third step, in at most six
+// seconds. If its stop leaves no majority, the other members hold back their writes from that point on. If the
+// archive may still lack writes, the first call returns an error with the outcome Unknown.
 //
 // Close waits for host code only until ctx ends, and then returns an error that matches
 // ctx.Err(). If an Events function or ProduceAsync callback is blocked, the node is closed
@@ -476,8 +476,7 @@ func (n *Node) awaitCallbacks(ctx context.Context) (err error) {
 // beginShutdown starts the shutdown, once. n.closed is closed when it is complete.
 // ctx limits the time in which jobs are returned, and the wait for busy members.
 func (n *Node) beginShutdown(ctx context.Context, endHost func(*parts) error) {
-	p := n.parts.Load()
-	if p != nil {
+	if p := n.parts.Load(); p != nil {
 		p.topics.Internals().Stop().Begin() // before a handler can see ErrClosed
 	}
 
@@ -489,13 +488,24 @@ func (n *Node) beginShutdown(ctx context.Context, endHost func(*parts) error) {
 	if first {
 		go func() {
 			defer close(n.closed)
-			if p != nil {
-				n.recallJobs(ctx, p)
-				n.workEnded.Store(true)
-				n.awaitBusyMembers(ctx, p)
-			}
+			n.endWork(ctx)
 			n.result = n.shutdown(endHost)
 		}()
+	}
+}
+
+// endWork returns the node's jobs, and then waits for the busy members that need it. Only the first call waits for
+// those. The node must close afterwards.
+func (n *Node) endWork(ctx context.Context) {
+	p := n.parts.Load()
+	if p == nil {
+		return
+	}
+
+	p.topics.Internals().Stop().Begin()
+	n.recallJobs(ctx, p)
+	if !n.workEnded.Swap(true) {
+		n.awaitBusyMembers(ctx, p)
 	}
 }
 
@@ -524,8 +534,9 @@ func (n *Node) awaitBusyMembers(ctx context.Context, p *parts) {
 // activity returns what another member's awaitBusyMembers needs to know of this node.
 func (n *Node) activity(p *parts) status.Activity {
 	topics := p.topics.Internals()
-	working := topics.Stop().Holding() || topics.Delivering() || p.groups.Stats().Consumers > 0
-	return status.Activity{Busy: working && !n.workEnded.Load(), Closing: n.isClosed()}
+	working := topics.Stop().Holding() || topics.Delivering() || p.groups.Busy()
+	ended := n.workEnded.Load()
+	return status.Activity{Busy: working && !ended, Closing: ended || n.isClosed()}
 }
 
 // shutdown stops the node and releases its resources. endHost closes or aborts the raft host.

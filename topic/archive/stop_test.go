@@ -259,7 +259,65 @@ func TestAStopThatLeavesAMajorityPausesNoWriter(t *testing.T) {
 	})
 }
 
-func TestAStopThatEndsTheMajorityBesideAWriterSaysSo(t *testing.T) {
+// requireArchived checks that the last point has each of the values.
+func (s *site) requireArchived(values []string) {
+	s.Helper()
+	require.NotEmpty(s, values)
+	require.Subset(s, strings.Fields(s.scanned(Query{}, "t")), values)
+}
+
+func TestARollingDeployOfTwoNodesLeavesNoWriteUnarchived(t *testing.T) {
+	longtest.SkipSlow(t)
+	run(t, 2, rarely, func(s *site) {
+		s.store.SetFault(slowly(100 * time.Millisecond)) // so that writes follow the cut of a point
+
+		// Each node stops once as the leader of "t", and once as its follower.
+		for round := range 4 {
+			leaves := round % 2
+			s.Use(s.Node(1 - leaves))
+			leader := s.Node(round / 2).Name()
+			require.NoError(s, s.Current().TransferLeadership(s.Ctx, stele.TopicPartition{Topic: "t"}, leader))
+
+			before := len(s.Read("t"))
+			stopWriter := s.startWriter()
+			time.Sleep(time.Second)
+			_, err := s.stop(leaves)
+			require.NoError(s, err, "round %d", round)
+
+			values, _ := stopWriter()
+			require.NotEmpty(s, values)
+			require.Equal(s, values, strings.Fields(s.scanned(Query{}, "t"))[before:], "round %d", round)
+
+			s.Restart(leaves)
+			s.WaitReady()
+			s.archive(leaves, s.Node(leaves))
+
+			began := time.Now()
+			s.put("resumed")
+			require.Less(s, time.Since(began), time.Second, "the node that stayed still refuses writes")
+		}
+
+		s.store.SetFault(slowly(0))
+		time.Sleep(time.Second) // for the slow requests, which ignore their contexts
+	})
+}
+
+func TestAStopOfOneOfTwoNodesPausesNoWriterForAStoreThatIsDown(t *testing.T) {
+	longtest.SkipSlow(t)
+	run(t, 2, rarely, func(s *site) {
+		s.Use(s.Node(1))
+		s.store.SetFault(bucket.Down)
+		stopWriter := s.startWriter()
+
+		took, err := s.stop(0)
+		require.ErrorContains(s, err, mayLack)
+
+		values, _ := stopWriter()
+		require.Greater(s, len(values), int(took/(50*time.Millisecond)), "it writes every 40 ms")
+	})
+}
+
+func TestAStopThatEndsTheMajorityBesideAWriterArchivesEveryWrite(t *testing.T) {
 	longtest.SkipSlow(t)
 	run(t, 3, rarely, func(s *site) {
 		s.Use(s.Node(2))
@@ -267,13 +325,46 @@ func TestAStopThatEndsTheMajorityBesideAWriterSaysSo(t *testing.T) {
 		require.NoError(s, err)
 		time.Sleep(5 * time.Second)
 
-		s.store.SetFault(slowly(100 * time.Millisecond)) // so that writes follow the cut of the last point
+		s.store.SetFault(slowly(100 * time.Millisecond)) // so that writes follow the cut of a point
 		stopWriter := s.startWriter()
 		time.Sleep(100 * time.Millisecond)
 		_, err = s.stop(1)
-		values, _ := stopWriter()
+		require.NoError(s, err)
 
-		require.Less(s, len(strings.Fields(s.scanned(Query{}, "t"))), len(values))
-		require.ErrorContains(s, err, mayLack)
+		values, _ := stopWriter()
+		s.requireArchived(values)
+		_, err = s.stop(2)
+		require.NoError(s, err)
+	})
+}
+
+func TestTheLastPointFollowsTheWaitForABusyMember(t *testing.T) {
+	longtest.SkipSlow(t)
+	run(t, 3, rarely, func(s *site) {
+		s.Use(s.Node(2))
+		s.put("order")
+		consumer, err := s.Current().NewConsumer(s.Ctx, stele.ConsumerConfig{Group: "g", Topics: []string{"t"}})
+		require.NoError(s, err)
+		records, err := consumer.Poll(s.Ctx)
+		require.NoError(s, err)
+
+		_, err = s.stop(0)
+		require.NoError(s, err)
+		time.Sleep(5 * time.Second)
+
+		var handling sync.WaitGroup
+		defer handling.Wait()
+		second := s.Node(1)
+		handling.Go(func() { assert.NoError(s, second.Close(s.Ctx)) })
+
+		// Without the wait, the second node would be gone by now.
+		time.Sleep(2 * time.Second)
+		s.put("shipment")
+		require.NoError(s, consumer.CommitRecords(s.Within(time.Second), records...))
+		handling.Wait()
+
+		_, err = s.stop(2)
+		require.NoError(s, err)
+		require.Equal(s, "order shipment", s.scanned(Query{}, "t"))
 	})
 }

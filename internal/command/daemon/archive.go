@@ -9,6 +9,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/command/cmdline"
 	"github.com/stelelog/stele/topic/archive"
 )
@@ -88,6 +89,12 @@ func (d *Daemon) stopArchive(ctx context.Context, step time.Duration) {
 
 	node := d.Node.Internals()
 	node.SkipTurn() // or this member and one with -stop-wait would wait for each other
+
+	// The last point must have the jobs that this node returns, and what busy members write while it waits for them.
+	ending, cancel := clock.CancelAfter(ctx, 3*step)
+	node.EndWork(ending)
+	cancel()
+
 	if err := node.Topics.Internals().Archiving.LastPoint(ctx, step, node.HasStopped); err != nil {
 		d.Log.Warn("the archive may lack the last writes until a node runs", zap.Error(err))
 	}

@@ -657,41 +657,52 @@ func TestTwoOfFiveThatStopWithoutTheStoreDelayNoWrite(t *testing.T) {
 	})
 }
 
-// The second stop costs the majority, but the third member has not been told to stop.
-func TestMembersThatStopInTurnRefuseNoWrite(t *testing.T) {
+// The second stop costs the majority, but the third member has not been told to stop. Its consumer keeps it busy.
+func TestMembersThatStopInTurnArchiveEveryWrite(t *testing.T) {
 	longtest.Skip(t)
 	virtual.Test(t, func(t *testing.T) {
 		s := startStoppable(t, 3, false)
+		consumer, err := s.sim.Node(0).NewConsumer(s.Ctx, stele.ConsumerConfig{Group: "g", Topics: []string{"t"}})
+		require.NoError(t, err)
+		s.OK(consumer.Poll(s.Ctx))
+
 		s.terminate(2)
 		time.Sleep(8 * time.Second)
 		l := s.startLoad()
 
+		require.Greater(t, s.terminate(1), 3*time.Second, "it has not waited for the consumer")
 		require.Empty(t, s.warnings.All())
-		s.daemons[1].Log = s.log
-		s.daemons[1].stopArchive(s.Ctx, stopTimeout/5)
-		require.Equal(t, 1, s.warnings.FilterMessageSnippet(mayLack).Len())
 
-		time.Sleep(time.Second)
-		l.stop()
-		require.Less(t, l.slowest, 200*time.Millisecond, "a point takes longer")
-
-		require.ErrorContains(t, s.sim.Node(1).Close(s.Ctx), stopLacks)
-		s.sim.Close(1)
-
-		s.mayLose = true
 		require.Less(t, s.terminate(0), stopTimeout/2, "it has tried a second point")
-		require.Equal(t, 2, s.warnings.FilterMessageSnippet(mayLack).Len())
+		s.requireArchived(l)
 	})
 }
 
-// A member of release 0.9.0 asks the others to freeze, also those that stay.
-func TestRequestToFreezeDelaysNoWrite(t *testing.T) {
+func TestRollingRestartOfTwoMembersArchivesEveryWrite(t *testing.T) {
+	longtest.Skip(t)
+	virtual.Test(t, func(t *testing.T) {
+		s := startStoppable(t, 2, false)
+		l := s.startLoad()
+		for i := range 2 {
+			s.terminate(i)
+			s.restart(i)
+			time.Sleep(3 * time.Second)
+		}
+		s.terminate(0)
+
+		require.Empty(t, s.warnings.All())
+		l.stop()
+		require.Less(t, l.slowest, 3*time.Second, "a member has stayed frozen")
+		s.requireArchived(l)
+	})
+}
+
+func TestRequestToFreezeDelaysNoWriteWhileNoMemberCloses(t *testing.T) {
 	longtest.SkipSlow(t)
 	virtual.Test(t, func(t *testing.T) {
 		s := startStoppable(t, 1, false)
 		for range 2 {
-			_, err := s.Current().Internals().Topics.Internals().Archiving.Serve(s.Ctx, []byte{1, 8, 0})
-			require.Error(t, err)
+			s.OK(s.Current().Internals().Topics.Internals().Archiving.Serve(s.Ctx, []byte{1, 8, 0}))
 
 			began := time.Now()
 			s.Write("t", 0, feature.Words("second")...)
@@ -717,19 +728,23 @@ func TestRollingRestartDelaysNoWrite(t *testing.T) {
 	})
 }
 
-// A lone stop can cost the majority too. Writes go on for as long as the node runs.
-func TestLoneStopBesideADeadMemberDelaysNoWrite(t *testing.T) {
+// A member that has written its last point does not close. The other gives up on it, and the stop then says so.
+func TestWritesResumeBesideAMemberThatHangsBeforeItsClose(t *testing.T) {
 	longtest.Skip(t)
 	virtual.Test(t, func(t *testing.T) {
-		s := startStoppable(t, 3, false)
-		s.sim.Kill(2)
-		time.Sleep(20 * time.Second)
-		l := s.startLoad()
-
+		s := startStoppable(t, 2, false)
+		require.NoError(t, s.Current().TransferLeadership(s.Ctx, stele.TopicPartition{Topic: "t"}, s.Current().Name()))
 		s.daemons[1].stopArchive(s.Ctx, stopTimeout/5)
-		time.Sleep(time.Second)
-		l.stop()
-		require.Less(t, l.slowest, 200*time.Millisecond, "a point takes longer")
+		s.store.SetFault(bucket.Down)
+
+		began := time.Now()
+		time.Sleep(5 * time.Second) // or the producer would give up first
+		s.Write("t", 0, feature.Words("second")...)
+		require.InDelta(t, 10*time.Second, time.Since(began), float64(2*time.Second))
+
+		time.Sleep(time.Second) // for the follower to learn of the commit
+		require.ErrorContains(t, s.sim.Node(1).Close(s.Ctx), stopLacks)
+		s.sim.Close(1)
 	})
 }
 

@@ -130,7 +130,7 @@ func (s *Service) NewConsumer(ctx context.Context, given Config) (_ *Consumer, e
 	// Revision 0 is answered at once, so the consumer normally returns with its lease and assignment.
 	revision, _ := c.heartbeat(ctx, 0) // repeated in the background if it fails
 
-	s.consumers.Add(1)
+	s.consumers.add(c)
 	c.spawn(func() { c.keepSession(revision) })
 	c.spawn(c.commitLoop)
 	if cfg.DeadLetter != "" && s.env.Meta.IsClient() {
@@ -217,7 +217,7 @@ func (c *Consumer) Close(ctx context.Context) (err error) {
 		return nil
 	}
 
-	defer c.service.consumers.Add(-1)
+	defer c.service.consumers.remove(c)
 	c.fail(errClosed)
 	err = c.revokeAll(ctx)
 

@@ -27,7 +27,9 @@ type Service struct {
 	process uint64
 	suspect chan struct{} // holds a token while a record of a suspect partition is handled
 
-	consumers                                          atomic.Int64
+	consumers openConsumers
+	handlers  atomic.Int64 // calls that are running
+
 	records, commits, skipped, revoked, lost, expelled atomic.Uint64
 
 	handled labeled.Set[status.Handled]
@@ -62,7 +64,7 @@ func (s *Service) Handled() *labeled.Set[status.Handled] { return &s.handled }
 // Stats returns the node's counters.
 func (s *Service) Stats() Stats {
 	return Stats{
-		Consumers: int(s.consumers.Load()),
+		Consumers: len(s.consumers.all()),
 		Records:   s.records.Load(),
 		Commits:   s.commits.Load(),
 		Skipped:   s.skipped.Load(),

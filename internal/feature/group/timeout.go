@@ -109,6 +109,9 @@ func (c *Consumer) process(ctx context.Context, site *hostcall.Site, r *Record, 
 		}
 	}
 
+	c.service.handlers.Add(1)
+	defer c.service.handlers.Add(-1)
+
 	claimOf(r).calls.Begin()
 	defer claimOf(r).calls.End()
 	if timedOut, err = c.limit(ctx, site, r, f); err == nil {

@@ -23,7 +23,7 @@ type Brief struct {
 
 // An Activity tells a member that closes whether to wait for this one. Releases up to 0.13.0 leave it out.
 type Activity struct {
-	// Busy says that the node has jobs, pending records or open consumers, and so needs majorities to finish them.
+	// Busy says that the node has running handlers, pending records or uncommitted ones, and needs majorities for them.
 	Busy bool `json:",omitempty"`
 	// Closing says that the node is about to stop its replicas.
 	Closing bool `json:",omitempty"`

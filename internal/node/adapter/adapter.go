@@ -52,6 +52,8 @@ type Node struct {
 	AnnounceStop func()
 	// SkipTurn makes members that wait to stop count this one as down. Only a restart takes it back.
 	SkipTurn func()
+	// EndWork returns the node's jobs, and waits briefly for busy members that need it. The node must then be closed.
+	EndWork func(context.Context)
 	// HasStopped reports whether a member has announced its stop, and has not responded since.
 	HasStopped func(storage.NodeID) bool
 	// HoldClients makes clients wait to read or write on this node, until reason is nil.

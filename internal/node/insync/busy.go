@@ -20,8 +20,8 @@ import (
 // therefore sees the other.
 
 const (
-	// busyTimeout bounds the wait, because a busy member may have no intention of stopping.
-	busyTimeout = 3 * time.Second
+	// BusyTimeout bounds the wait, because a busy member may have no intention of stopping.
+	BusyTimeout = 3 * time.Second
 	// busyInterval is the pause between two checks.
 	busyInterval = 25 * time.Millisecond
 	// briefTimeout is how long a member may take to respond before it counts as down.
@@ -32,9 +32,9 @@ const (
 type AskBrief func(context.Context, raftlog.NodeID) (status.Brief, error)
 
 // AwaitBusy waits while the stop of self would cost a majority and another member is busy. It gives up after
-// busyTimeout, or when ctx ends.
+// BusyTimeout, or when ctx ends.
 func AwaitBusy(ctx context.Context, v View, self raftlog.NodeID, ask AskBrief) {
-	ctx, cancel := clock.CancelAfter(ctx, busyTimeout)
+	ctx, cancel := clock.CancelAfter(ctx, BusyTimeout)
 	defer cancel()
 
 	for neededByBusy(v, self, briefsOfOthers(ctx, v, self, ask)) {

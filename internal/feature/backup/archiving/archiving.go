@@ -5,7 +5,7 @@
 //	hold    keeps the records that the archive lacks
 //	survey  shows that a partition has not changed, without waking it
 //	calls   flush a node's ingress, and ask the writer for a point
-//	freeze  stops a member's writes before the final point of a cluster that stops
+//	freeze  stops a member's writes before the final point of a cluster that loses its majority
 //
 // # The standing hold
 //
@@ -15,7 +15,7 @@
 // and is in force from a topic's creation. A replicated hold would cost each active partition an
 // entry per point, and would start only when the writer has found the topic.
 //
-// Run is the package's only lasting goroutine.
+// Run is the package's only lasting goroutine. Another ends the freeze of a member that does not close.
 package archiving
 
 import (
@@ -23,6 +23,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -56,13 +57,13 @@ type Member struct {
 
 	AwaitPoint func(context.Context) error // waits until the archive has all that was committed before the call
 	Writing    func() bool                 // reports whether a write that this node has proposed has no result yet
-	Recall     func(context.Context)       // makes the workers of queues return their jobs, because the node closes
 	Ends       func() Offsets              // returns the high watermarks of the local replicas, even once they are closed
 
 	stage    atomic.Uint32
-	Frozen   atomic.Bool   // set once the node must propose no write
+	Frozen   atomic.Bool   // set while the node must propose no write
+	freezing sync.Mutex    // orders the changes of Frozen and freezeID
 	awaited  atomic.Bool   // another member waits for this one to freeze
-	freezeID atomic.Uint64 // set before Frozen
+	freezeID atomic.Uint64 // set once Frozen is permanent
 	covered  atomic.Bool   // a final point has all that this node has acknowledged
 
 	hadWriter atomic.Bool                // ServeWriter has been called

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
@@ -11,14 +12,21 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// A frozen member proposes no write to its partitions. A member freezes only itself, just before it closes, and
-// never thaws. The request opFreeze only waits for that.
+// A frozen member proposes no write to its partitions. A member that closes freezes itself, and never thaws. The
+// request opFreeze only waits for that.
+//
+// A member that does not close freezes on that request, which is sent only by a member whose stop ends the majority.
+// Its writes would stall a moment later anyway. It thaws as soon as the closing members have gone, and so is ready
+// for their return. A member of release 0.14.0 refuses the request instead.
 
 const (
 	// freezeTimeout bounds the wait for a member's freeze and its writes in flight.
 	freezeTimeout = time.Second
 	// idlePoll is how often a member checks for them.
 	idlePoll = 5 * time.Millisecond
+	// thawAfter bounds the freeze of a member that does not close, in case the other hangs in Close. It covers a point
+	// and the leadership transfers.
+	thawAfter = 10 * time.Second
 )
 
 var (
@@ -28,16 +36,22 @@ var (
 
 // A freezeState is the response to opFreeze.
 type freezeState struct {
-	id       uint64 // random, and never 0
+	id       uint64 // random; 0 for a member that does not close
 	archived bool   // the archive has all that the member has acknowledged
 }
 
 // finalPoint freezes this node, and has a point written once the other running members are frozen too.
 func (m *Member) finalPoint(ctx context.Context, all stages, hasStopped func(storage.NodeID) bool) error {
-	m.Env.Logger.Info("the cluster is stopping, so this node refuses writes before the archive's final point")
-	m.freezeID.Store(m.Env.Rand() | 1)
+	m.Env.Logger.Info("this stop leaves no majority, so the members refuse writes before the archive's final point")
+	m.freezing.Lock()
 	m.Frozen.Store(true)
+	m.freezeID.Store(m.Env.Rand() | 1)
+	m.freezing.Unlock()
 	frozen := m.awaitFreezes(ctx, all, nil)
+
+	// The other members can thaw, so they cannot vouch for the point. CheckStop compares the offsets instead.
+	all = maps.Clone(all)
+	maps.DeleteFunc(all, func(_ storage.NodeID, s stage) bool { return s != closing })
 
 	// Another member's final point serves as well, and that member may take the majority with it.
 	ctx, cancel := context.WithCancel(ctx)
@@ -58,11 +72,11 @@ func (m *Member) finalPoint(ctx context.Context, all stages, hasStopped func(sto
 	return m.checkArchived(all, m.awaitFreezes(m.Env.Life, all, frozen), hasStopped)
 }
 
-// checkArchived returns an error unless the archive has what each running member has acknowledged.
+// checkArchived returns an error unless the archive has what each of the members has acknowledged.
 func (m *Member) checkArchived(all stages, states map[storage.NodeID]freezeState, hasStopped func(storage.NodeID) bool) error {
-	for node, s := range all {
+	for node := range all {
 		state, responded := states[node]
-		if s.runs() && !state.archived && (responded || !hasStopped(node)) {
+		if !state.archived && (responded || !hasStopped(node)) {
 			member, _ := m.Env.Meta.Member(node)
 			return fmt.Errorf("archive: node %q: %w", member.Name, errNotFrozen)
 		}
@@ -90,24 +104,49 @@ func (m *Member) awaitFreezes(ctx context.Context, all stages, archived map[stor
 	return states
 }
 
-// serveFreeze returns once this node has frozen itself, and its writes in flight have their results.
+// serveFreeze returns once this node is frozen, and its writes in flight have their results.
 func (m *Member) serveFreeze(ctx context.Context, archived uint64) ([]byte, error) {
-	if stage(m.stage.Load()) != closing {
+	closes := stage(m.stage.Load()) == closing
+	switch {
+	case closes:
+		m.awaited.Store(true)
+		if archived != 0 && archived == m.freezeID.Load() {
+			m.covered.Store(true)
+		}
+	case archived != 0: // the node has restarted since that freeze
 		return nil, errNotClosing
-	}
-
-	m.awaited.Store(true)
-	if archived != 0 && archived == m.freezeID.Load() {
-		m.covered.Store(true)
+	default:
+		m.freezeWhileOthersClose()
 	}
 
 	// A point lacks a write that is committed only after its cut.
 	ctx, cancel := clock.CancelAfter(ctx, freezeTimeout)
 	defer cancel()
-	for !m.covered.Load() && (!m.Frozen.Load() || m.Writing()) {
+	for !m.covered.Load() && ((closes && m.freezeID.Load() == 0) || m.Writing()) {
 		if err := clock.Sleep(ctx, idlePoll, nil); err != nil {
 			return nil, raftlog.Retry(err)
 		}
 	}
 	return freezeState{id: m.freezeID.Load(), archived: m.covered.Load()}.encode(), nil
+}
+
+// freezeWhileOthersClose freezes this node for as long as the members that close are its only majority.
+func (m *Member) freezeWhileOthersClose() {
+	m.freezing.Lock()
+	defer m.freezing.Unlock()
+	if m.Frozen.Swap(true) {
+		return
+	}
+
+	go func() {
+		ctx, cancel := clock.CancelAfter(m.Env.Life, thawAfter)
+		defer cancel()
+		for ctx.Err() == nil && m.askStages(ctx, func(storage.NodeID) bool { return false }, map[storage.NodeID]int{}).losesMajority() {
+			_ = clock.Sleep(ctx, stagePoll, nil) // the loop checks ctx
+		}
+
+		m.freezing.Lock()
+		defer m.freezing.Unlock()
+		m.Frozen.Store(m.freezeID.Load() != 0) // it may have begun to close meanwhile
+	}()
 }

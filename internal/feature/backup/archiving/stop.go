@@ -21,8 +21,6 @@ const (
 	signalSpread = time.Second
 	// maxMissedPolls is how many polls in a row may time out before a member counts as dead. They take four seconds.
 	maxMissedPolls = 7
-	// recallTimeout bounds the return of jobs. It outlasts the wait for a handler that ignores its context.
-	recallTimeout = time.Second
 )
 
 var (
@@ -68,6 +66,9 @@ func (all stages) majorityStays() bool {
 	return all.count(staying) > 0 && all.isMajority(all.count(staying)+all.unfinished())
 }
 
+// losesMajority reports whether members are closing, and the cluster does not go on without them.
+func (all stages) losesMajority() bool { return all.count(closing) > 0 && !all.majorityStays() }
+
 // mustWait reports whether a closing member cannot decide on a final point yet. early says that the signals for
 // the others may still arrive.
 func (all stages) mustWait(early bool) bool {
@@ -110,9 +111,9 @@ func within(ctx context.Context, limit time.Duration, f func(context.Context) er
 	return f(ctx)
 }
 
-// LastPoint has a point written before the node closes, which it then must. If all live members stop, they
-// acknowledge no write that the point lacks. An error says why the archive may lack writes for now, and CheckStop
-// whether that matters. Later calls only wait for the first, and return nil.
+// LastPoint has a point written before the node closes, which it then must. Its jobs must have been returned. If no
+// majority stays, the members acknowledge no write that the point lacks. An error says why the archive may lack writes
+// for now, and CheckStop whether that matters. Later calls only wait for the first, and return nil.
 //
 // Each of its two points gets at most step. Between them, it waits for each other member within the limit of that
 // member's AnnounceStop. hasStopped reports whether a member that does not respond has announced its stop.
@@ -153,7 +154,7 @@ func (m *Member) stopWithoutPoints(ctx context.Context, hasStopped func(storage.
 }
 
 func (m *Member) stopWithPoints(ctx context.Context, step time.Duration, hasStopped func(storage.NodeID) bool) stopResult {
-	m.AnnounceStop(3 * step) // for the flush, the first point and the recall
+	m.AnnounceStop(3 * step) // for the flush and the first point
 	began := time.Now()
 
 	// This point also leaves little for a final one to copy while writes wait.
@@ -161,12 +162,6 @@ func (m *Member) stopWithPoints(ctx context.Context, step time.Duration, hasStop
 	if ctx.Err() != nil {
 		return stopResult{err: errors.Join(err, errInterrupted), last: true}
 	}
-
-	// Frozen members would refuse the jobs that Close returns, and each would lose an attempt. The other members
-	// wait for this, because the stage is not closing yet.
-	recalling, cancel := clock.CancelAfter(ctx, min(step, recallTimeout))
-	m.Recall(recalling)
-	cancel()
 
 	m.stage.Store(uint32(closing))
 	missed := map[storage.NodeID]int{}
@@ -190,21 +185,19 @@ func (m *Member) stopWithPoints(ctx context.Context, step time.Duration, hasStop
 	// A later point also fails if the others have just left. It then matters only if records are unarchived.
 	failed := err != nil && hasMajority
 
+	othersStay := all.count(staying) > 0
+
 	switch {
-	case all.count(staying) > 0:
-		// That member is not frozen, but a second point has what was written during the wait.
-		if err == nil && hasMajority {
-			err = within(ctx, step, m.AwaitPoint)
-		}
+	case othersStay && (err != nil || !hasMajority): // their writes would wait for a point that fails too
 		return stopResult{err: errors.Join(err, errMinority), last: true, failed: failed}
-	case all.unfinished() > 0: // a freeze would refuse the results of their jobs
+	case !othersStay && all.unfinished() > 0: // a freeze would refuse the results of their jobs
 		return stopResult{err: errors.Join(err, errUnfinished), last: true, failed: failed}
 	case err != nil && !hasMajority: // a second point would fail too
 		return stopResult{err: err, last: true}
 	}
 
 	err = within(ctx, step, func(ctx context.Context) error { return m.finalPoint(ctx, all, hasStopped) })
-	return stopResult{err: err, last: true, failed: failed && err != nil}
+	return stopResult{err: err, last: true, failed: failed && err != nil, othersStay: othersStay}
 }
 
 // askStages asks all members for their stages. It counts in missed the polls in a row that each has left unanswered.

@@ -20,6 +20,9 @@ type stopResult struct {
 	err    error // why the archive may lack writes; nil after a final point
 	last   bool  // no majority stays, so no later point will have them
 	failed bool  // the first point has failed although a majority was running
+
+	// othersStay says that members which do not close were asked to freeze. They may have refused, or thawed early.
+	othersStay bool
 }
 
 // CheckStop returns an error if the node's stop leaves no majority, and the archive may lack acknowledged writes.
@@ -30,8 +33,10 @@ func (m *Member) CheckStop(backlog bool) error {
 	switch r := m.stopped.Load(); {
 	case r == nil || !r.last:
 		return nil
-	case r.failed, r.err != nil && m.hasUnarchived(): // members that stop in turn get no final point, and may need none
+	case r.failed, r.err != nil && m.hasUnarchived(): // the last member to stop gets no final point, and may need none
 		cause = r.err
+	case r.othersStay && m.hasUnarchived():
+		cause = errMinority
 	case backlog:
 		cause = errBacklog
 	default:

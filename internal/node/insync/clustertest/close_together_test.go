@@ -200,3 +200,59 @@ func TestCloseWaitsOnlyForABusyMemberThatNeedsIt(t *testing.T) {
 		})
 	}
 }
+
+func TestCloseWaitsForAConsumerOnlyWhileItHasWork(t *testing.T) {
+	type loop func(context.Context, *feature.Fixture, *stele.Consumer)
+	running := func(handle func(context.Context, *stele.Consumer, stele.ConsumerRecord) error) loop {
+		return func(ctx context.Context, _ *feature.Fixture, c *stele.Consumer) {
+			_ = c.Run(ctx, func(ctx context.Context, r stele.ConsumerRecord) error { return handle(ctx, c, r) })
+		}
+	}
+
+	for name, c := range map[string]struct {
+		loop  loop
+		takes time.Duration
+	}{
+		"never polled": {loop: func(context.Context, *feature.Fixture, *stele.Consumer) {}},
+		"caught up":    {loop: running(func(context.Context, *stele.Consumer, stele.ConsumerRecord) error { return nil })},
+		"caught up in transactions": {loop: func(ctx context.Context, f *feature.Fixture, c *stele.Consumer) {
+			transactor, err := f.Node(2).NewTransactor(ctx, stele.TransactorConfig{Consumer: c})
+			if assert.NoError(f, err) {
+				_ = transactor.Run(ctx, func(context.Context, *stele.Tx, stele.ConsumerRecord) error { return nil })
+			}
+		}},
+		"an uncommitted record": {takes: 3 * time.Second, loop: func(ctx context.Context, f *feature.Fixture, c *stele.Consumer) {
+			assert.NoError(f, feature.ErrOf(c.Poll(ctx)))
+		}},
+		"a handler that has committed": {
+			takes: 3 * time.Second,
+			loop: running(func(ctx context.Context, c *stele.Consumer, r stele.ConsumerRecord) error {
+				err := c.CommitRecords(ctx, r)
+				<-ctx.Done()
+				return err
+			}),
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			feature.Run(t, 3, func(f *feature.Fixture) {
+				f.Create("orders", stele.TopicConfig{Partitions: 2})
+				f.Write("orders", 0, feature.Words("a")...)
+				consumer, err := f.Node(2).NewConsumer(f.Ctx, stele.ConsumerConfig{Group: "g", Topics: []string{"orders"}})
+				require.NoError(f, err)
+
+				ctx, cancel := context.WithCancel(f.Ctx)
+				var worker sync.WaitGroup
+				defer worker.Wait()
+				defer f.Kill(2)
+				defer cancel()
+				worker.Go(func() { c.loop(ctx, f, consumer) })
+				time.Sleep(2 * time.Second) // for the commit
+
+				require.NoError(f, f.Node(0).Close(f.Ctx))
+				began := time.Now()
+				require.NoError(f, f.Node(1).Close(f.Ctx))
+				require.InDelta(f, c.takes, time.Since(began), float64(200*time.Millisecond))
+			})
+		})
+	}
+}
