@@ -103,7 +103,7 @@ func (f *frameReader) readPreamble() error {
 		return f.corrupt(errors.New("not a Stele backup"))
 	case frameOrder[b[len(magic)]] == nil:
 		return raftlog.Refused(fmt.Errorf("backup: backup %d has version %d, and this release reads up to %d: %w",
-			f.number, b[len(magic)], version6, errors.ErrUnsupported))
+			f.number, b[len(magic)], version7, errors.ErrUnsupported))
 	}
 	f.version = b[len(magic)]
 	f.sum = codec.Checksum(b[:])

@@ -9,13 +9,10 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/codec"
-	"github.com/stelelog/stele/internal/engine/lineage"
+	"github.com/stelelog/stele/internal/feature/deliver/ident"
 	"github.com/stelelog/stele/internal/feature/kv/kvstate"
-	jobs "github.com/stelelog/stele/internal/feature/queue/job"
 	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/internal/since"
-	"github.com/stelelog/stele/topic/group"
-	"github.com/stelelog/stele/topic/queue"
 )
 
 // defaultHandledTTL is the default of Config.HandledTTL.
@@ -37,13 +34,7 @@ func (s *Store) Worker(f func(ctx context.Context, tx *Tx, job stele.QueueMessag
 			return invalid.Field("f", "nil", "a function")
 		}
 
-		terms := queue.Internals(&job)
-		topic := lineage.Origin(jobs.Receipt(job.Receipt).Partition().Incarnation, terms.Topic)
-		d := delivery{"queue", terms.Queue, topic, job.Partition, job.Offset, job.Record}
-		if terms.Redriven {
-			d.offset = terms.FirstOffset
-		}
-		return s.handleOnce(ctx, d.key(), func(ctx context.Context, tx *Tx) error { return f(ctx, tx, job) })
+		return s.handleOnce(ctx, job.Internals(), func(ctx context.Context, tx *Tx) error { return f(ctx, tx, job) })
 	}
 }
 
@@ -55,14 +46,17 @@ func (s *Store) Consumer(f func(ctx context.Context, tx *Tx, r stele.ConsumerRec
 			return invalid.Field("f", "nil", "a function")
 		}
 
-		how := group.Internals(&r)
-		d := delivery{"group", how.Group, lineage.Origin(how.Incarnation, r.Topic), r.Partition, r.Offset, r.Record}
-		return s.handleOnce(ctx, d.key(), func(ctx context.Context, tx *Tx) error { return f(ctx, tx, r) })
+		return s.handleOnce(ctx, r.Internals(), func(ctx context.Context, tx *Tx) error { return f(ctx, tx, r) })
 	}
 }
 
 // handleOnce commits the ops of f together with a key, unless that exists.
-func (s *Store) handleOnce(ctx context.Context, key string, f func(context.Context, *Tx) error) error {
+func (s *Store) handleOnce(ctx context.Context, d ident.Delivery, f func(context.Context, *Tx) error) error {
+	if d.Source == nil {
+		return invalid.Field("job", "one that no queue or group has delivered", "the handler's argument, or a result of topictest.Job")
+	}
+	key := keyOf(d)
+
 	// An older member would show the key in listings, and redrive a job without its first offset.
 	if err := s.require(ctx, "the handler of Store.Worker or Store.Consumer", since.StoreRecords); err != nil {
 		return err
@@ -83,17 +77,7 @@ func (s *Store) handleOnce(ctx context.Context, key string, f func(context.Conte
 	return err
 }
 
-// A delivery is a record as a queue or group has got it.
-type delivery struct {
-	kind      string
-	name      string  // of the queue or group
-	topic     [8]byte // see lineage.Origin
-	partition uint32
-	offset    stele.Offset // at which the record was first delivered
-	record    stele.Record
-}
-
-// key returns the key that marks d as handled. It is stored, so it must never change:
+// keyOf returns the key that marks d as handled. It is stored, so it must never change:
 //
 //	_stele/handled/ | digest of kind, name and topic | / | partition | / | offset | / | digest of timestamp, key and value
 //
@@ -101,14 +85,11 @@ type delivery struct {
 // the first 9 bytes of a SHA-256, in base64url. Its input has each number as a uvarint, and each string after its length.
 //
 // The second digest tells apart two records that have had the same offset, because the topic was restored or recovered.
-func (d *delivery) key() string {
-	digest := func(input []byte) string {
-		sum := sha256.Sum256(input)
-		return base64.RawURLEncoding.EncodeToString(sum[:9])
-	}
+func keyOf(d ident.Delivery) string {
+	digest := func(sum [sha256.Size]byte) string { return base64.RawURLEncoding.EncodeToString(sum[:9]) }
 
-	source := codec.AppendBytes(codec.AppendBytes(codec.AppendBytes(nil, d.kind), d.name), d.topic[:])
-	contents := codec.AppendUvarints(nil, uint64(d.record.Timestamp.UnixMilli()))
-	contents = codec.AppendBytes(codec.AppendBytes(contents, d.record.Key), d.record.Value)
-	return fmt.Sprintf("%s%s/%x/%012x/%s", kvstate.HandledPrefix, digest(source), d.partition, int64(d.offset), digest(contents))
+	from := d.Source
+	reader := codec.AppendBytes(codec.AppendBytes(codec.AppendBytes(nil, string(from.Kind)), from.Name), from.Topic[:])
+	return fmt.Sprintf("%s%s/%x/%012x/%s", kvstate.HandledPrefix,
+		digest(sha256.Sum256(reader)), from.Partition.Index, int64(d.FirstOffset()), digest(ident.ContentDigest(&d.Record)))
 }

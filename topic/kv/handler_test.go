@@ -11,8 +11,11 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/engine/ext"
+	"github.com/stelelog/stele/internal/feature/deliver/ident"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/topic/backup"
+	"github.com/stelelog/stele/topic/group"
 	"github.com/stelelog/stele/topic/kv"
 )
 
@@ -113,7 +116,9 @@ func TestARedrivenJobKeepsItsIdentity(t *testing.T) {
 
 func TestTheKeysOfHandledRecordsNeverChange(t *testing.T) {
 	runService(t, 1, func(s *service) {
-		r := stele.ConsumerRecord{Topic: "events", Partition: 10, Offset: 255}
+		var r stele.ConsumerRecord
+		group.Internals(&r).Source = &ident.Source{Reader: ident.NewReader(ident.Group, "", [16]byte{}, "events"), Partition: ext.Partition{Index: 10}}
+		group.Internals(&r).After.Offset = 256
 		r.Record = stele.Record{Key: []byte("k"), Value: []byte("v"), Timestamp: time.UnixMilli(7)}
 		handle := s.store.Consumer(func(_ context.Context, tx *kv.Tx, _ stele.ConsumerRecord) error {
 			tx.Add(kv.Delete("a"))

@@ -40,9 +40,12 @@ func TestARecordArrivesWholeAndNamesItsSource(t *testing.T) {
 			require.Equal(w, want.Key, got.Key)
 			require.Equal(w, want.Value, got.Value)
 			require.Equal(w, want.Timestamp.UnixMilli(), got.Timestamp.UnixMilli())
+			place := got.Headers[len(got.Headers)-1].Value
+			require.Regexp(w, `^mirror/\w+/\d$`, string(place))
 			require.Equal(w, append(want.Headers,
 				stele.Header{Key: "stele-mirror-source", Value: []byte("shop")},
 				stele.Header{Key: "stele-mirror-via", Value: []byte(source.Incarnation.String()[:16])},
+				stele.Header{Key: "stele-first-offset", Value: place},
 			), got.Headers)
 		}
 	})

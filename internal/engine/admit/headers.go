@@ -14,7 +14,8 @@ const (
 	HeaderRedrive = "stele-redrive"
 	// HeaderVia identifies a topic that a mirror has copied a record from. No mirror copies the record back there.
 	HeaderVia = "stele-mirror-via"
-	// HeaderFirstOffset identifies a job that was redriven. A handler that has already done that job skips it.
+	// HeaderFirstOffset names the original of a dead letter, a redriven job or a mirrored record. A handler that has
+	// already done the original skips the copy.
 	HeaderFirstOffset = "stele-first-offset"
 )
 

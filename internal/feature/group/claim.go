@@ -8,6 +8,7 @@ import (
 
 	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/internal/feature/deliver/fetch"
+	"github.com/stelelog/stele/internal/feature/deliver/ident"
 	"github.com/stelelog/stele/internal/feature/group/groupstate"
 	"github.com/stelelog/stele/internal/health/labeled"
 	"github.com/stelelog/stele/internal/health/problem"
@@ -30,6 +31,7 @@ type claim struct {
 	handled     *status.Handled
 	calls       *problem.Calls // of the handler
 	crashes     crashWatch
+	source      *ident.Source // of the last record; owned by the poller
 
 	// Guarded by consumer.mu.
 	revoking   bool          // delivers nothing more

@@ -175,8 +175,7 @@ func (c *Consumer) tryNext(r *Record) bool {
 			r.Offset = step.At.Offset - 1
 			deliveryOf(r).Claim = k
 			deliveryOf(r).After = step.At
-			deliveryOf(r).Group = c.cfg.Group
-			deliveryOf(r).Incarnation = k.topic.Incarnation
+			k.identify(r)
 			return true
 		case step.Skipped > 0:
 			c.service.skipped.Add(uint64(step.Skipped))

@@ -218,8 +218,13 @@ func (run runner) deadLetter(ctx context.Context, r *Record, f failure) error {
 	}
 	limit = run.service.env.Admit.Limit.Growth(&r.Record, limit)
 
+	failed, err := run.forLetter(ctx, r)
+	if err != nil {
+		return err
+	}
+
 	// Like a queue's letter, that of a mirrored record still says which topics it came from.
-	_, err := run.letters.ProduceTo(admit.KeepSkipHeaders(ctx), run.cfg.DeadLetter, 0, deadletter.New(r.Record, from, limit))
+	_, err = run.letters.ProduceTo(admit.KeepSkipHeaders(ctx), run.cfg.DeadLetter, 0, deadletter.New(failed, from, limit))
 	return err
 }
 

@@ -140,8 +140,8 @@ func TestExhaustedRecordsAreDeadLettered(t *testing.T) {
 			for _, h := range letters[0].Headers {
 				text += fmt.Sprintf("%s=%s ", h.Key, h.Value)
 			}
-			require.Equal(t, "b bad own=x stele-topic=orders stele-group=g stele-partition=0 stele-offset=1 stele-attempts=5 "+
-				"stele-reason=exhausted stele-error=the database is down ", fmt.Sprintf("%s %s %s", letters[0].Key, letters[0].Value, text))
+			require.Regexp(t, `^b bad own=x stele-first-offset=group/\w+/0/\w+/1/g stele-topic=orders stele-group=g stele-partition=0 stele-offset=1 `+
+				"stele-attempts=5 stele-reason=exhausted stele-error=the database is down $", fmt.Sprintf("%s %s %s", letters[0].Key, letters[0].Value, text))
 		})
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/stelelog/stele/internal/engine/batch"
+	"github.com/stelelog/stele/internal/feature/deliver/ident"
 	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/internal/invalid"
 )
@@ -65,6 +66,7 @@ func (run runner) call(ctx context.Context, r *Record) (processed bool, err erro
 // forHandler returns r in a form that the handler may change.
 func (run runner) forHandler(r *Record) Record {
 	own := *r
+	deliveryOf(&own).Attempt = new(ident.Attempt)
 	if run.cfg.retries() { // otherwise a failed record is read again
 		own.Record = batch.CloneRecord(r.Record)
 	}

@@ -303,8 +303,8 @@ func (q *Queue) send(p uint32, cq *callQueue, b callBatch) (r reply) {
 	r.more = available > 0
 	for i := range r.messages {
 		termsOf(&r.messages[i]).Asked = began
-		q.identify(&r.messages[i])
 	}
+	q.identify(r.messages)
 	if len(r.messages) > 0 {
 		q.deliveries.NoteTime(len(response), began, time.Now())
 	}

@@ -9,6 +9,8 @@ import (
 	"github.com/stelelog/stele/internal/engine/machine/copystate"
 	"github.com/stelelog/stele/internal/feature/deliver/deadletter"
 	"github.com/stelelog/stele/internal/feature/deliver/flat"
+	"github.com/stelelog/stele/internal/feature/deliver/ident"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/topic"
 )
 
@@ -51,6 +53,12 @@ func (s *server) buildLetters(letters deadLetters, target ext.Partition, maxByte
 	from := topic.TopicPartition{Topic: s.topicName(), Partition: source.Index}
 	span = copystate.Span{Stream: copystate.Stream{Source: source, Channel: uint64(letters.Channel)}, First: letters.failures[0].Mark}
 
+	eras, err := s.leader.Eras()
+	if err != nil {
+		return span, nil, err
+	}
+	reader := ident.NewReader(ident.Queue, letters.Name, source.Incarnation, from.Topic)
+
 	var read *chunk
 	var builder batch.Builder
 	builder.Reset(s.env.Clock.Now())
@@ -74,7 +82,12 @@ func (s *server) buildLetters(letters deadLetters, target ext.Partition, maxByte
 			Cause:          f.Cause,
 		}
 		r := flat.Read(newDecoder(record))
-		r = deadletter.New(r, origin, s.env.Admit.Limit.Growth(&r, topic.MaxRecordSize))
+		limit := s.env.Admit.Limit.Growth(&r, topic.MaxRecordSize)
+		if s.env.Meta.ClusterVersion() >= since.LastingMarks {
+			r = ident.ForLetter(r, reader, ident.Place{Partition: source.Index, Era: eras.Of(f.Offset), Offset: f.Offset})
+		}
+
+		r = deadletter.New(r, origin, limit)
 		if builder.Count() > 0 && builder.Size()+r.Size() > maxBytes {
 			break
 		}

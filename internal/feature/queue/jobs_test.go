@@ -159,7 +159,8 @@ func TestDeadLettersCarryOneOriginAndTheError(t *testing.T) {
 		f.produce(0, stele.Record{Headers: []stele.Header{{Key: "stele-queue", Value: []byte("earlier")}, {Key: "stele-error"}, {Key: "stele-own"}}})
 		defer f.work(1, func(_ context.Context, m stele.QueueMessage) error { return fmt.Errorf("failure %d", m.Attempt) })()
 		f.drained()
-		require.Equal(f, "[{stele-own } {stele-topic tasks} {stele-queue q} {stele-partition 0} {stele-offset 0} {stele-attempts 2} {stele-reason exhausted} {stele-error failure 2}]",
+		require.Regexp(f, `^\[{stele-own } {stele-first-offset queue/\w+/0/\w+/0/q} {stele-topic tasks} {stele-queue q} {stele-partition 0} {stele-offset 0} `+
+			`{stele-attempts 2} {stele-reason exhausted} {stele-error failure 2}\]$`,
 			fmt.Sprintf("%s", f.deadLetters()[0].Headers))
 	})
 }

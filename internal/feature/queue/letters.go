@@ -8,6 +8,7 @@ import (
 	"github.com/stelelog/stele/internal/engine/batch"
 	"github.com/stelelog/stele/internal/engine/machine/copystate"
 	"github.com/stelelog/stele/internal/feature/deliver/deadletter"
+	"github.com/stelelog/stele/internal/feature/deliver/ident"
 	"github.com/stelelog/stele/internal/feature/queue/queuestate"
 	"github.com/stelelog/stele/internal/health/status"
 	"github.com/stelelog/stele/storage"
@@ -83,6 +84,8 @@ func (m *mailbox) letterAt(v *topic.View, p uint32) DeadLetter {
 		Redriven:  ledger.Settled.Has(v.Offset()),
 		Discarded: ledger.Discarded.Has(v.Offset()),
 	}
+
+	ident.Hide(&l.Record)
 
 	// The record's bytes belong to the view, which the scan reuses.
 	l.Record = batch.CloneRecord(l.Record)

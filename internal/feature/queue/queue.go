@@ -24,6 +24,7 @@ type Queue struct {
 	callQueues callQueues
 	deliveries netaddr.Flow // of the responses that lease messages
 	hung       hungCalls
+	sources    sources
 	refusals   lineage.Refusals
 }
 

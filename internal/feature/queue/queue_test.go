@@ -142,8 +142,8 @@ func TestLeaseLifecycle(t *testing.T) {
 
 		require.Equal(f, 3, f.receive(1)[0].Attempt)
 		require.EqualValues(f, 1, f.drained().DeadLettered)
-		require.Equal(f, "[{h v} {stele-topic tasks} {stele-queue q} {stele-partition 0} {stele-offset 0} {stele-attempts 3} {stele-reason exhausted} "+
-			"{stele-error "+queuestate.LapseCause+"}]",
+		require.Regexp(f, `^\[{h v} {stele-first-offset queue/\w+/0/\w+/0/q} {stele-topic tasks} {stele-queue q} {stele-partition 0} {stele-offset 0} `+
+			`{stele-attempts 3} {stele-reason exhausted} {stele-error `+queuestate.LapseCause+`}\]$`,
 			fmt.Sprintf("%s", f.deadLetters()[0].Headers))
 	})
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/engine/machine/copystate"
 	calls "github.com/stelelog/stele/internal/engine/request"
 	"github.com/stelelog/stele/internal/feature/deliver/deadletter"
+	"github.com/stelelog/stele/internal/feature/deliver/ident"
 	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/internal/network/netaddr"
 	"github.com/stelelog/stele/raftlog"
@@ -122,11 +123,12 @@ func (m *mailbox) find(ctx context.Context, offset storage.Offset) (letter DeadL
 	return letter, unchanged(err)
 }
 
-// addressed returns a letter as it is appended to the queue's topic.
-func (m *mailbox) addressed(l DeadLetter) topic.Record {
-	l.Record = jobSource{m.home.Incarnation, m.of, m.queue}.withFirstOffset(l.Record, l.Origin.Offset)
-	l.Headers = append(slices.Clip(l.Headers), topic.Header{Key: deadletter.Redrive, Value: []byte(m.of + "/" + m.queue)})
-	return l.Record
+// addressed returns a copy of the letter of a job that has failed at an offset, as it is appended to the queue's topic.
+func (m *mailbox) addressed(letter *topic.Record, failedAt storage.Offset) topic.Record {
+	reader := ident.NewReader(ident.Queue, m.queue, m.home.Incarnation, m.of)
+	r := ident.ForRedrive(batch.CloneRecord(deadletter.Strip(*letter)), reader, failedAt)
+	r.Headers = append(slices.Clip(r.Headers), topic.Header{Key: deadletter.Redrive, Value: []byte(m.of + "/" + m.queue)})
+	return r
 }
 
 // settle redrives or discards the waiting letters that match, and returns their number. No letter
@@ -175,7 +177,7 @@ func (d *redrive) add(ctx context.Context, v *topic.View, match func(DeadLetter)
 
 	letter := pendingLetter{offset: l.Offset, passed: out.passed}
 	if !d.discard {
-		letter.record = d.addressed(l)
+		letter.record = d.addressed(v.Record(), l.Origin.Offset)
 	}
 	size := letter.record.Size() + letterOverhead
 	if d.size > 0 && d.size+size > letterBytes {

@@ -15,6 +15,7 @@ import (
 	"github.com/stelelog/stele/internal/engine/admit"
 	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/internal/engine/machine/copystate"
+	"github.com/stelelog/stele/internal/feature/queue/job"
 	"github.com/stelelog/stele/internal/feature/queue/queuestate"
 	"github.com/stelelog/stele/internal/feature/store/stores"
 	"github.com/stelelog/stele/internal/hostcall"
@@ -45,6 +46,7 @@ type Service struct {
 	handler *hostcall.Site
 	cache   cache
 	loads   loads
+	returns job.Returns
 	stores  atomic.Pointer[stores.Service] // nil before UseStores
 
 	lastErrors lastErrors

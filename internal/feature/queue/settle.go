@@ -95,6 +95,10 @@ func (q *Queue) settle(ctx context.Context, kind queuestate.Kind, wait time.Dura
 		}
 		p := r.Partition().Index
 		items[p] = append(items[p], r.Item())
+
+		if kind != queuestate.Ack && kind != queuestate.Extend {
+			q.service.returns.Note(r)
+		}
 	}
 
 	var stale, changed atomic.Int64

@@ -18,7 +18,7 @@ import (
 // code that serves its users.
 var topicLayers = [][]string{
 	slices.Concat(
-		under(engine, "wire", "ext", "local", "admit", "overload", "send", "clustertime", "trace", "lineage", "setting"),
+		under(engine, "wire", "ext", "local", "admit", "overload", "send", "clustertime", "trace", "lineage", "era", "setting"),
 		under("topic", "record", "auth"),
 		under(feature, "store/storeerr", "schedule/recurring", "queue/settingrecord"),
 	),

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/engine/admit"
+	"github.com/stelelog/stele/internal/feature/deliver/ident"
 	"github.com/stelelog/stele/internal/feature/queue/queuestate"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
@@ -97,7 +98,12 @@ func New(r record.Record, from Origin, limit int) record.Record {
 	add(Reason, reason)
 	add(Error, from.Cause)
 
+	// A redrive needs the headers above, but can do without the job's era.
 	if letter.Size() > limit {
+		letter.Headers = slices.DeleteFunc(slices.Clone(letter.Headers), ident.IsHeader)
+	}
+	if letter.Size() > limit {
+		ident.Hide(&r)
 		return r
 	}
 	return letter

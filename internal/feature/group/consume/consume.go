@@ -3,6 +3,7 @@ package consume
 
 import (
 	"github.com/stelelog/stele/internal/engine/ext"
+	"github.com/stelelog/stele/internal/feature/deliver/ident"
 	"github.com/stelelog/stele/storage"
 )
 
@@ -13,8 +14,10 @@ type Delivery struct {
 	Previous storage.Offset // of the record delivered before it, or -1
 	Stamp    int64          // append time, Unix ms
 
-	Group       string
-	Incarnation storage.Incarnation // of the topic
+	// These let a store mark the record as handled; see ident.Delivery.
+	Source  *ident.Source
+	Origins *ident.Origins
+	Attempt *ident.Attempt
 }
 
 // A Claim is a consumer's hold on a partition. Its only implementation is in a higher layer, with the consumer.

@@ -25,7 +25,7 @@ func Classify(n *permit.Needs, p ext.Partition, request []byte) {
 		n.Topic(auth.Describe, p.Incarnation)
 	case op == opOrigin, op == opFingerprint, op == opLastFingerprint:
 		n.Topic(permit.View, p.Incarnation)
-	case op == opForget, op == opSetOrigin:
+	case op == opForget, op == opSetOrigin, op == opInherit, op == opSetGeneration:
 		n.Topic(auth.Alter, p.Incarnation)
 	default:
 		n.Push(p.Incarnation, sender.Name, func() error { return confine(sender, op, d) })
@@ -37,7 +37,7 @@ func confine(sender Stream, op byte, d *codec.Decoder) error {
 	var concerned []ID
 	var batches [][]byte
 	switch op {
-	case opFind:
+	case opFind, opGeneration:
 		var id ID
 		d.Fill(id[:])
 		concerned = append(concerned, id)

@@ -91,7 +91,10 @@ func unsign(request []byte) (sender Stream, inner []byte, _ error) {
 
 // VersionOf returns the cluster version that a request needs.
 func VersionOf(request []byte) uint64 {
-	if newDecoder(request).Byte() >= opReport {
+	switch op := newDecoder(request).Byte(); {
+	case op >= opInherit:
+		return since.LastingMarks
+	case op >= opReport:
 		return since.MirrorReports
 	}
 	return since.MirrorStreams

@@ -6,6 +6,7 @@ import (
 
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/engine/batch"
+	"github.com/stelelog/stele/internal/engine/era"
 	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
@@ -18,10 +19,13 @@ import (
 //	streams  count | each stream, by rising name, incarnation and partition
 //	state    1 (1) | streams
 //	         2 (1) | streams | the report of each | origin       only if it has any of those
+//	         3 (1) | streams | the report of each | origin | eras | generation | the generation of each stream
+//	                                                             only if it has eras or generations; cluster version 13
 //	command  version (1) | 1 (open) | among | streams
 //	         version (1) | 2 (forget) | source
 //
 // The files report.go, origin.go, share.go, fingerprint.go, search.go and probe.go have the rest of what cluster version 11 has added.
+// The files origin.go and generation.go have the commands and requests of version 13.
 //
 // A span is the body of a batch's relay clause, so that older clients and releases can read the batch. The
 // spans of package copystate are shorter. Its integers are little-endian.
@@ -39,6 +43,8 @@ const (
 	version = 1
 	// fullState is the version of a state with reports or an origin.
 	fullState = 2
+	// eraState is the version of a state with eras or generations.
+	eraState = 3
 
 	// SpanSize is the length of an encoded Span.
 	SpanSize = batch.MirrorSpanSize
@@ -66,6 +72,11 @@ const (
 	opProbe           = 12
 	opLastFingerprint = 13
 	opSearch          = 14
+
+	// These need cluster version 13.
+	opInherit       = 15
+	opSetGeneration = 16
+	opGeneration    = 17
 )
 
 func begin(op byte) []byte { return []byte{version, op} }
@@ -192,35 +203,63 @@ func Read(data []byte) (*State, error) {
 	}
 
 	d := codec.NewDecoder(data, errMalformed)
-	full := d.Version(fullState) == fullState
+	format := d.Version(eraState)
 	streams := readStreams(&d)
 	for _, stream := range streams {
 		s.streams[stream.ID()] = stream
 	}
 
-	if full {
+	if format >= fullState {
 		for _, stream := range streams {
 			s.report([]streamReport{{stream.ID(), readReport(&d)}})
 		}
 		s.origin = readOrigin(&d)
 	}
+
+	if format >= eraState {
+		s.eras = era.Read(&d)
+		s.generation = Generation(d.Uvarint())
+		for _, stream := range streams {
+			s.setGeneration(stream.ID(), Generation(d.Uvarint()))
+		}
+	}
 	return s, d.End()
 }
 
 // Append implements ext.Machine.
-func (s *State) Append(b []byte) []byte {
-	// Replicas of cluster version 10 must have the same bytes.
-	if len(s.reports) == 0 && s.origin == (Origin{}) {
-		return s.Export(b)
+func (s *State) Append(b []byte) []byte { return s.appendUpTo(b, eraState) }
+
+// appendUpTo encodes as much of the state as a format can hold. It uses the oldest format that holds the same, because
+// the replicas of older releases must have the same bytes.
+func (s *State) appendUpTo(b []byte, format byte) []byte {
+	if format == eraState && len(s.eras) == 0 && !s.HasGenerations() {
+		format = fullState
+	}
+	if format == fullState && len(s.reports) == 0 && s.origin == (Origin{}) {
+		format = version
 	}
 
 	streams := s.Streams()
-	b = appendStreams(append(b, fullState), streams)
-	for _, stream := range streams {
-		b = s.reports[stream.ID()].append(b)
+	b = appendStreams(append(b, format), streams)
+
+	if format >= fullState {
+		for _, stream := range streams {
+			b = s.reports[stream.ID()].append(b)
+		}
+		b = s.origin.append(b)
 	}
-	return s.origin.append(b)
+
+	if format >= eraState {
+		b = binary.AppendUvarint(s.eras.Append(b), uint64(s.generation))
+		for _, stream := range streams {
+			b = binary.AppendUvarint(b, uint64(s.generations[stream.ID()]))
+		}
+	}
+	return b
 }
 
-// Export implements ext.Exporter. It encodes only the streams, because no backup holds the reports and the origin.
-func (s *State) Export(b []byte) []byte { return appendStreams(append(b, version), s.Streams()) }
+// Export implements ext.Exporter. It encodes only the streams and their generations, which is what a backup holds.
+func (s *State) Export(b []byte) []byte {
+	exported := State{streams: s.streams, generation: s.generation, generations: s.generations}
+	return exported.Append(b)
+}

@@ -1,7 +1,10 @@
 package mirrorstate
 
 import (
+	"context"
+
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/engine/era"
 	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/storage"
 )
@@ -11,6 +14,10 @@ import (
 //
 //	origin   incarnation (16) | epoch | offset
 //	command  version (1) | 9 (set the origin) | origin
+//
+// From cluster version 13, it also remembers the eras of those records if the original had more than one.
+//
+//	command  version (1) | 15 (inherit) | an era.Table
 
 // An Origin says that a partition's records up to End are those of the same partition of another topic. The zero value
 // stands for none.
@@ -28,3 +35,19 @@ func readOrigin(d *codec.Decoder) (o Origin) {
 }
 
 func encodeOrigin(o Origin) []byte { return o.append(begin(opSetOrigin)) }
+
+func encodeInherit(eras era.Table) []byte { return eras.Append(begin(opInherit)) }
+
+// Inherit gives a partition the eras of the records that it has been restored with.
+func (r Remote) Inherit(ctx context.Context, eras era.Table) error {
+	_, err := r.Host.Call(ctx, r.request(encodeInherit(eras)))
+	return err
+}
+
+// Inherited implements ext.Heir.
+func (s *State) Inherited() era.Table {
+	if len(s.eras) > 0 {
+		return s.eras
+	}
+	return era.Table{}.With(era.Era{ID: era.IDOf(s.origin.Topic, s.origin.End.Epoch), End: s.origin.End.Offset})
+}

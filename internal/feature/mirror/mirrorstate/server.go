@@ -2,12 +2,15 @@ package mirrorstate
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"sync"
 
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/engine/batch"
+	"github.com/stelelog/stele/internal/engine/era"
 	"github.com/stelelog/stele/internal/engine/ext"
+	"github.com/stelelog/stele/internal/since"
 )
 
 // A Server serves a partition's streams for one term of its leader. It implements ext.Server.
@@ -60,6 +63,12 @@ func (s *Server) Handle(ctx context.Context, request []byte) ([]byte, error) {
 
 	case opForget:
 		readSource(d)
+		return s.serveForget(ctx, d, request)
+	case opInherit:
+		era.Read(d)
+		return propose(ctx, l, d, request)
+	case opSetGeneration:
+		d.Uvarint()
 		return propose(ctx, l, d, request)
 	case opSetOrigin:
 		readOrigin(d)
@@ -77,6 +86,10 @@ func (s *Server) Handle(ctx context.Context, request []byte) ([]byte, error) {
 		return s.serveList(ctx, d)
 	case opRelatives:
 		return view(ctx, l, d, func(s *State) []byte { return s.Relatives(sender).Append(nil) })
+	case opGeneration:
+		var id ID
+		d.Fill(id[:])
+		return view(ctx, l, d, func(s *State) []byte { return binary.AppendUvarint(nil, uint64(s.generations[id])) })
 	case opOrigin:
 		return view(ctx, l, d, func(s *State) []byte { return s.origin.append(nil) })
 
@@ -95,6 +108,16 @@ func (s *Server) Handle(ctx context.Context, request []byte) ([]byte, error) {
 		reply = s.withLastReport(reply)
 	}
 	return reply.encode(), nil
+}
+
+// serveForget begins a new generation first, so that the source cannot return in its old one.
+func (s *Server) serveForget(ctx context.Context, d *codec.Decoder, command []byte) ([]byte, error) {
+	if s.leader.Partition().Index == 0 && s.env.Meta.ClusterVersion() >= since.LastingMarks {
+		if _, err := propose(ctx, s.leader, d, encodeSetGeneration(Generation(s.env.Rand()))); err != nil {
+			return nil, err
+		}
+	}
+	return propose(ctx, s.leader, d, command)
 }
 
 // propose commits a command that d has read to its end.
@@ -121,7 +144,7 @@ func view(ctx context.Context, l ext.Leader, d *codec.Decoder, encode func(*Stat
 func (s *Server) serveList(ctx context.Context, d *codec.Decoder) ([]byte, error) {
 	// A client of 0.12.0 can decode only the streams.
 	if whole := d.Len() > 0 && d.Bool(); !whole {
-		return view(ctx, s.leader, d, func(s *State) []byte { return s.Export(nil) })
+		return view(ctx, s.leader, d, func(s *State) []byte { return s.appendUpTo(nil, version) })
 	}
 
 	if err := d.End(); err != nil {
@@ -130,7 +153,7 @@ func (s *Server) serveList(ctx context.Context, d *codec.Decoder) ([]byte, error
 	if err := s.leader.Barrier(ctx); err != nil {
 		return nil, err
 	}
-	return s.current().Append(nil), nil
+	return s.current().appendUpTo(nil, fullState), nil
 }
 
 func find(l ext.Leader, id ID) (r Reply) {

@@ -20,6 +20,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/stelelog/stele/internal/engine/era"
 	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -80,13 +81,18 @@ type State struct {
 	streams map[ID]Stream
 	reports map[ID]Report // of open streams
 	origin  Origin
+	eras    era.Table // of the restored records, unless they all have that of the origin
+
+	generation  Generation        // of the streams that are opened from now on
+	generations map[ID]Generation // of open streams, unless it is 0
 }
 
 // New returns the initial state.
 func New() *State {
 	return &State{
-		streams: map[ID]Stream{},
-		reports: map[ID]Report{},
+		streams:     map[ID]Stream{},
+		reports:     map[ID]Report{},
+		generations: map[ID]Generation{},
 	}
 }
 
@@ -160,6 +166,18 @@ func (s *State) Apply(e ext.Entry, command []byte) (any, error) {
 			s.origin = origin
 		}
 
+	case opInherit:
+		eras := era.Read(d)
+		if d.End() == nil {
+			s.eras = eras
+		}
+
+	case opSetGeneration:
+		generation := Generation(d.Uvarint())
+		if d.End() == nil {
+			s.generation = generation
+		}
+
 	case opProbe:
 		return nil, d.End()
 
@@ -185,6 +203,7 @@ func (s *State) open(streams []Stream, among uint32, now int64) error {
 		}
 		stream.Active = cmp.Or(stream.Active, now)
 		s.streams[id] = stream
+		s.setGeneration(id, s.generation)
 	}
 	return nil
 }
@@ -205,6 +224,7 @@ func (s *State) forget(name string, source storage.Incarnation) {
 		if stream.Name == name && stream.Source.Incarnation == source {
 			delete(s.streams, id)
 			delete(s.reports, id)
+			delete(s.generations, id)
 		}
 	}
 }
@@ -225,6 +245,9 @@ func (s *State) Relatives(of Stream) *State {
 func Merge(partitions []*State) *State {
 	all := New()
 	for p, s := range partitions {
+		if p == 0 {
+			all.copyGenerations(s)
+		}
 		for id, stream := range s.streams {
 			earlier, known := all.streams[id]
 			switch {

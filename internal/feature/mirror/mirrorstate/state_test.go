@@ -3,10 +3,12 @@ package mirrorstate
 import (
 	"fmt"
 	"os"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/engine/era"
 	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/storage"
 )
@@ -73,8 +75,27 @@ func samplesOfVersion11(t testing.TB) [][]byte {
 	)
 }
 
+func samplesOfVersion13(t testing.TB) [][]byte {
+	commands := [][]byte{
+		encodeInherit(era.Table{{ID: 18, End: 19}}),
+		encodeSetGeneration(20),
+		encodeOpen([]Stream{shop}, 0),
+		encodeSetGeneration(21),
+	}
+	s := New()
+	for _, command := range commands {
+		_, err := s.Apply(ext.Entry{}, command)
+		require.NoError(t, err)
+	}
+	return append(commands, s.Append(nil), s.Export(nil), s.appendUpTo(nil, fullState), encodeGeneration(shop.ID()))
+}
+
 func TestGoldenFormats(t *testing.T) {
-	for file, all := range map[string][][]byte{"formats-v1.golden": samples(t), "formats-v2.golden": samplesOfVersion11(t)} {
+	for file, all := range map[string][][]byte{
+		"formats-v1.golden": samples(t),
+		"formats-v2.golden": samplesOfVersion11(t),
+		"formats-v3.golden": samplesOfVersion13(t),
+	} {
 		var got string
 		for _, b := range all {
 			got += fmt.Sprintf("%x\n", b)
@@ -96,7 +117,7 @@ func TestAReportEndsWithItsStream(t *testing.T) {
 }
 
 func FuzzFormats(f *testing.F) {
-	for _, b := range append(samples(f), samplesOfVersion11(f)...) {
+	for _, b := range slices.Concat(samples(f), samplesOfVersion11(f), samplesOfVersion13(f)) {
 		f.Add(b)
 	}
 

@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/engine/ext"
+	"github.com/stelelog/stele/internal/feature/deliver/ident"
 	"github.com/stelelog/stele/internal/feature/queue/queuestate"
 	"github.com/stelelog/stele/internal/invalid"
-	"github.com/stelelog/stele/storage"
 )
 
 const (
@@ -36,10 +36,11 @@ type Terms struct {
 	Asked   time.Time // monotonic; when the request for the lease was sent
 	Caution queuestate.Caution
 
-	// These identify the job through all its deliveries.
-	Topic, Queue string
-	Redriven     bool
-	FirstOffset  storage.Offset // that a redriven job had before it first became a dead letter
+	// These let a store mark the job as handled; see ident.Delivery.
+	Source  *ident.Source
+	Origins *ident.Origins
+	Attempt *ident.Attempt
+	Returns *Returns
 }
 
 // A Receipt underlies queue.Receipt. Its fields are unexported, because they would be those of that type too.
