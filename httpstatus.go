@@ -41,7 +41,7 @@ var statusRules = []struct {
 }{
 	{http.StatusNotFound, isAny(ErrTopicNotFound, ErrNotQuarantined)},
 	{http.StatusNotFound, hasType[*NoMemberError]},
-	{http.StatusConflict, isAny(ErrTopicExists, storeerr.KeyConflict, storeerr.LeaseHeld)},
+	{http.StatusConflict, isAny(ErrTopicExists, storeerr.KeyConflict, storeerr.BelowBound, storeerr.LeaseHeld)},
 	{http.StatusConflict, hasType[*BlockedError]},
 	{http.StatusConflict, hasType[*NoVoteError]},
 	{http.StatusConflict, hasType[*ReclaimError]},

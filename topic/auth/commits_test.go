@@ -82,6 +82,19 @@ func (w *writer) keys(prefix string) (all []string) {
 	return all
 }
 
+// The sum would show the key's value.
+func TestAnAdditionNeedsTheRightToRead(t *testing.T) {
+	withWriter(t, 1, func(w *writer) {
+		var denied *stele.DeniedError
+		require.ErrorAs(t, errOf(w.store.Commit(w.Ctx, kv.Add("n", 1))), &denied)
+		require.Equal(t, auth.Read, denied.Access.Operation)
+		require.Empty(t, w.keys(""))
+
+		w.rules("worker store:s read,write")
+		w.Until("the addition is allowed", func() bool { return errOf(w.store.Commit(w.Ctx, kv.Add("n", 1))) == nil })
+	})
+}
+
 func TestADenialFailsNoOtherWriteOfItsClient(t *testing.T) {
 	withWriter(t, 1, func(w *writer) {
 		topics := []string{"open", "shut", "open", "barred", "open"}

@@ -246,6 +246,25 @@ func TestOnlyAStoreWithRecordsNeedsTheirVersion(t *testing.T) {
 	})
 }
 
+// An older release would skip the additions.
+func TestOnlyAStoreWithAdditionsNeedsTheirVersion(t *testing.T) {
+	withSites(t, 1, 1, func(t *testing.T, source, target *site) {
+		orders := source.store("orders")
+		source.ok(orders.Commit(source.ctx, kv.Unschedule("none")))
+		full, cursor := source.backup("")
+		require.Equal(t, since.StoreRecords, versionOf(t, ordersTopic, full))
+
+		source.ok(orders.Commit(source.ctx, kv.Add("count", 7)))
+		increment, _ := source.backup(cursor)
+		require.Equal(t, since.StoreAdditions, versionOf(t, ordersTopic, full, increment))
+
+		require.NoError(t, target.restore(RestoreConfig{}, full, increment))
+		count, err := target.store("orders").Get(target.ctx, "count")
+		require.NoError(t, err)
+		require.Equal(t, "7", string(count.Value))
+	})
+}
+
 func TestAStoreFromAnOlderClusterCanProduce(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		old, target := start(t, 1, atVersion11), start(t, 1)
@@ -265,13 +284,13 @@ func TestAStoreThatDoesNotRespondIsBackedUp(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{NoMetadataHashes: true}, func(c *testcluster.Cluster) {
 		c.StartAll()
 		s := newSite(c.T, feature.On(c.T, c.Node(0)))
-		s.ok(s.node().Internals().Await(s.ctx, "test", since.StoreRecords))
+		s.ok(s.node().Internals().Await(s.ctx, "test", since.StoreAdditions))
 		s.create("log", stele.TopicConfig{})
 		s.ok(s.store("orders").Put(s.ctx, "order/0", []byte("x")))
 		group := c.Group(0, ordersTopic, 0)
 
 		file := s.backupInterrupted("log", 2, func() { time.AfterFunc(15*time.Second, c.TakeQuorum(group, testcluster.NoMessages)) })
-		require.Equal(c.T, since.StoreRecords, versionOf(c.T, ordersTopic, file))
+		require.Equal(c.T, since.StoreAdditions, versionOf(c.T, ordersTopic, file))
 
 		require.NoError(c.T, s.restore(RestoreConfig{Topics: []string{ordersTopic}, Rename: map[string]string{ordersTopic: "_stele.kv.o"}}, file))
 		require.Equal(c.T, []int{0}, s.keys("o", "order/"))

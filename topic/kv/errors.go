@@ -23,8 +23,29 @@ var (
 	// forced recovery or a restore. List the keys again, and watch from there.
 	ErrUnknownRevision = raftlog.Refused(errors.New("kv: unknown revision"))
 
+	// ErrBelowBound means that the sum of an [Add] would be below the bound of [Op.AtLeast]. Like the next two
+	// errors, it comes within an *AddError.
+	ErrBelowBound = storeerr.BelowBound
+	// ErrNotInteger means that the key of an [Add] has a value that is not a decimal integer.
+	ErrNotInteger = raftlog.Refused(errors.New("kv: the value is not a decimal integer"))
+	// ErrOverflow means that the sum of an [Add], or its key's value, does not fit an int64.
+	ErrOverflow = raftlog.Refused(errors.New("kv: the sum does not fit an int64"))
+
 	errMalformed = raftlog.Refused(errors.New("kv: the replica does not understand the request"))
 )
+
+// An AddError reports the first [Add] of a commit that has failed. Nothing was changed, and the outcome is Refused.
+// Its text has neither the key nor the value.
+type AddError struct {
+	Key   string
+	Value int64 // to which the Add would have added; 0 if that is not an int64
+	Err   error // ErrBelowBound, ErrNotInteger or ErrOverflow
+}
+
+func (e *AddError) Error() string { return e.Err.Error() }
+
+// Unwrap returns e.Err.
+func (e *AddError) Unwrap() error { return e.Err }
 
 // A ConflictError reports the first condition of a write that did not hold. Nothing was
 // changed. It matches ErrConflict, and also ErrExists if Expected is 0, or ErrNotFound if

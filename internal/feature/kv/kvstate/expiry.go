@@ -149,11 +149,14 @@ func (s *store) findOverdue(c Command) ([]Item, error) {
 			return nil, err
 		}
 		for _, op := range c.Ops {
-			if v := s.versions.byKey[op.Key]; op.Conditional && hasPassed(v.expiry, c.Now) {
+			if v := s.versions.byKey[op.Key]; op.DependsOnKey() && hasPassed(v.expiry, c.Now) {
 				return []Item{{Key: op.Key, Revision: v.revision}}, nil
 			}
 		}
-		return nil, nil
+		if !slices.ContainsFunc(c.Ops, ofVersion13) {
+			return nil, nil
+		}
+		return pebblestore.Update(s.DB, func(b *pebblestore.Batch) ([]Item, error) { return findOverdueInRanges(b, c.Ops, c.Now) })
 	}
 
 	// A view would lack the commands since the last Commit.

@@ -28,6 +28,14 @@ import (
 //	claim     owner << 26 | number << 10 | patience
 //	target    incarnation(16) | partition(4)
 //
+// From cluster version 13, type 1 may have ops of further actions, whose value is an argument. The numbers of an
+// addition are signed varints. A digest begins the SHA-256 of each key of the range and its revision, in key order.
+// A request of type 14 ends with keys and listings.
+//
+//	addition  by | least
+//	range     first | end | hides handled keys(1) | count | digest(16)
+//	listing   type(1) | first | end | limit
+//
 // A command's result is a response, or for type 7 the scheduler's. Once the store has had a command for its
 // scheduler, the database has the keys of package schedulestate, one of which is 'h' alone. Its own keys are:
 //
@@ -36,6 +44,7 @@ import (
 //	'k' | key              an item, without its key
 //	'm'                    version(1) | revision | keys | floor | next expiry |
 //	                       history bytes | unmarked bytes | marks | ends
+//	'v'                    13(1), once a commit with an op of that cluster version has succeeded
 //	'x' | expiry(8) | key  nothing
 const version = 1
 
@@ -62,12 +71,20 @@ var errMalformed = errors.New("kv: malformed data")
 // An Action is what an op does, or what a change did to a key.
 type Action uint8
 
-// The actions. An op cannot be ActionExpire, and a change cannot be ActionCheck.
+// The actions. An op cannot be ActionExpire. A change is ActionPut, ActionDelete or ActionExpire.
 const (
 	ActionCheck Action = iota
 	ActionPut
 	ActionDelete
 	ActionExpire
+
+	// The other actions need cluster version 13; see decide.go.
+
+	// ActionAdd applies an Addition to the decimal integer in Key, and has the change ActionPut. The key keeps its
+	// expiry, and TTL applies only if the key is absent. The commit's result has an item with the sum.
+	ActionAdd
+	// ActionCheckRange is the condition that a Range is unchanged. Its Key only names a line of turns.go.
+	ActionCheckRange
 )
 
 // An Op is a part of an atomic change.
@@ -196,10 +213,11 @@ func decodeCommand(b []byte) (Command, error) {
 	for i := range c.Ops {
 		op := Op{Action(d.Byte()), d.Bool(), d.Uvarint(), int64(d.UvarintMax(uint64(MaxTTL.Milliseconds()))), d.String(MaxKey), d.Bytes(MaxValue)}
 		c.Ops[i] = op
-		if op.Action > ActionDelete || op.Key == "" {
+		if op.Key == "" {
 			d.Failf("op %d", i)
 		}
 	}
+	checkArguments(&d, c)
 
 	switch c.Type {
 	case CommandExpireBy, CommandAge:
@@ -232,10 +250,11 @@ func removes(command []byte) bool {
 	d.Uvarint() // history bytes or claim
 	for range d.CountMax(MaxOps, 6) {
 		switch Action(d.Byte()) {
-		case ActionPut:
-			return false
+		case ActionCheck, ActionCheckRange:
 		case ActionDelete:
 			deletes = true
+		default:
+			return false
 		}
 
 		d.Bool()
@@ -256,9 +275,9 @@ type RequestType uint8
 
 // The request types.
 const (
-	RequestRevision RequestType = 1 // no items; Index is 1 if the store has had a command for its scheduler
+	RequestRevision RequestType = 1 // Index is 1 if the store has used its scheduler; it has an item if it has the key 'v'
 	RequestGet      RequestType = 2 // the key First; Index is 1 if it has a line, as in turns.go
-	RequestList     RequestType = 3 // up to Limit keys
+	RequestList     RequestType = 3 // up to Limit keys; Index is 1 if Request.Line has a line
 	RequestWatch    RequestType = 4 // whole changes after a revision, waiting for up to Wait
 	// RequestGetMany has an item for each of Keys, with revision 0 if the key is absent. It has none,
 	// and StatusMore, if their keys and values exceed MaxBytes. It needs cluster version 6.
@@ -272,7 +291,7 @@ const (
 	// cluster version 11.
 	RequestIsConfigured RequestType = 7
 
-	// The other types need cluster version 12.
+	// The types from here on need cluster version 12.
 
 	// RequestSchedule passes First to the store's scheduler, and has its response.
 	RequestSchedule RequestType = 8
@@ -287,6 +306,11 @@ const (
 	// RequestListBack and RequestListKeysBack are RequestList and RequestListKeys from the last key to the first.
 	RequestListBack     RequestType = 12
 	RequestListKeysBack RequestType = 13
+
+	// RequestTogether is a RequestGetMany, and reads Lists at the same revision. The items of each page follow those
+	// of the keys, and end with an item that has no key, and the page's status as its revision. It has no items, and
+	// StatusMore, if they exceed MaxBytes. It needs cluster version 13.
+	RequestTogether RequestType = 14
 )
 
 // A Request reads the keys in [First, End). An empty End is no bound.
@@ -297,6 +321,19 @@ type Request struct {
 	After      uint64
 	Wait       time.Duration
 	Keys       []string
+	Lists      []Request // with only Type, First, End and Limit
+}
+
+// lists reports whether r requests a page of keys.
+func (r *Request) lists() bool {
+	return r.Type == RequestList || r.Type == RequestListKeys || r.Backward()
+}
+
+// Backward reports whether r lists keys from the last to the first.
+func (r *Request) Backward() bool { return r.Type == RequestListBack || r.Type == RequestListKeysBack }
+
+func (r *Request) hasKeys() bool {
+	return r.Type == RequestGetMany || r.Type == RequestDelivered || r.Type == RequestTogether
 }
 
 // Encode returns the request's bytes.
@@ -304,10 +341,18 @@ func (r Request) Encode() []byte {
 	b := append(make([]byte, 0, 24+len(r.First)+len(r.End)), version, byte(r.Type))
 	b = codec.AppendBytes(codec.AppendBytes(b, r.First), r.End)
 	b = codec.AppendUvarints(b, uint64(r.Limit), r.After, uint64(r.Wait.Milliseconds()))
-	if r.Type == RequestGetMany || r.Type == RequestDelivered {
+	if r.hasKeys() {
 		b = codec.AppendUvarints(b, uint64(len(r.Keys)))
 		for _, key := range r.Keys {
 			b = codec.AppendBytes(b, key)
+		}
+	}
+
+	if r.Type == RequestTogether {
+		b = codec.AppendUvarints(b, len(r.Lists))
+		for _, list := range r.Lists {
+			b = codec.AppendBytes(codec.AppendBytes(append(b, byte(list.Type)), list.First), list.End)
+			b = codec.AppendUvarints(b, list.Limit)
 		}
 	}
 	return b
@@ -316,24 +361,39 @@ func (r Request) Encode() []byte {
 func decodeRequest(b []byte) (Request, error) {
 	d := codec.NewDecoder(b, errMalformed)
 	d.Version(version)
-	r := Request{
-		Type:  RequestType(d.Byte()),
-		First: d.String(MaxKey + 1),
-		End:   d.String(MaxKey + 1),
-		Limit: int(d.UvarintMax(MaxLimit)),
-		After: d.Uvarint(),
-		Wait:  time.Duration(d.UvarintMax(uint64(MaxWait.Milliseconds()))) * time.Millisecond,
-	}
+	r := readListing(&d)
+	r.After = d.Uvarint()
+	r.Wait = time.Duration(d.UvarintMax(uint64(MaxWait.Milliseconds()))) * time.Millisecond
 
 	switch {
-	case r.Type < RequestRevision || r.Type > RequestListKeysBack:
+	case r.Type < RequestRevision || r.Type > RequestTogether:
 		d.Failf("request %d", r.Type)
-	case r.Type == RequestGetMany || r.Type == RequestDelivered:
+	case r.hasKeys():
 		for range d.CountMax(MaxOps, 1) {
 			r.Keys = append(r.Keys, d.String(MaxKey))
 		}
 	}
+
+	if r.Type == RequestTogether {
+		for range d.CountMax(MaxOps, 4) {
+			list := readListing(&d)
+			if !list.lists() {
+				d.Failf("listing %d", list.Type)
+			}
+			r.Lists = append(r.Lists, list)
+		}
+	}
 	return r, d.End()
+}
+
+// readListing reads the fields with which every request begins.
+func readListing(d *codec.Decoder) Request {
+	return Request{
+		Type:  RequestType(d.Byte()),
+		First: d.String(MaxKey + 1),
+		End:   d.String(MaxKey + 1),
+		Limit: int(d.UvarintMax(MaxLimit)),
+	}
 }
 
 // A Status says how a command or request ended, and what the response's Revision is.
@@ -349,6 +409,13 @@ const (
 	StatusMalformed
 	StatusOverdue // see Command.Checked; the item has the key and its revision
 	StatusStalled // see RequestArrival; deliveries to the target have been failing for seconds
+
+	// The ActionAdd of op Index has failed. Revision is 0, and the item has the integer that its key had.
+	StatusNotInteger
+	StatusOverflow
+	StatusBelowBound
+
+	statusEnd // not a status
 )
 
 // A Response answers a command or a request.
@@ -384,7 +451,7 @@ func (r Response) encode() []byte {
 func DecodeResponse(b []byte) (Response, error) {
 	d := codec.NewDecoder(b, errMalformed)
 	r := Response{Status(d.Byte()), d.Uvarint(), int(d.UvarintMax(MaxDeleted)), readItems(&d)}
-	if r.Status > StatusStalled {
+	if r.Status >= statusEnd {
 		d.Failf("status %d", r.Status)
 	}
 	return r, d.End()
@@ -421,6 +488,7 @@ const (
 	tableHistory = 'h'
 	tableKeys    = 'k'
 	tableMeta    = 'm'
+	tableVersion = 'v'
 	tableExpiry  = 'x'
 )
 

@@ -3,6 +3,7 @@ package kvstate
 import (
 	"context"
 	"encoding/binary"
+	"slices"
 	"time"
 
 	"github.com/stelelog/stele/internal/codec"
@@ -15,6 +16,7 @@ import (
 	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/auth"
 )
 
 // A store is the host of a scheduler, its guest, whose tables change in the same batch as the keys. So timers, the
@@ -42,9 +44,18 @@ func Unwrap(command []byte) []byte {
 }
 
 // Classify reports to n what a client needs to propose a command, besides writing to the store.
-func Classify(n *permit.Needs, command []byte) {
-	if inner := Unwrap(command); inner != nil {
-		schedulestate.Classify(n, inner)
+func Classify(n *permit.Needs, store storage.Incarnation, command []byte) {
+	c, malformed := decodeCommand(command)
+	if malformed != nil {
+		return // it has no effect
+	}
+
+	// The result of an addition shows the key's value.
+	if slices.ContainsFunc(c.Ops, func(op Op) bool { return op.Action == ActionAdd }) {
+		n.Log(auth.Read, store)
+	}
+	if c.Schedule != nil {
+		schedulestate.Classify(n, c.Schedule)
 	}
 }
 
@@ -105,6 +116,11 @@ func (t *change) commitRecords(e rsm.Entry, c schedulestate.Command) ([]Item, er
 		items[i].Key = targetKey(to)
 	}
 	return items, err
+}
+
+// Targets returns an item for each partition that gets records from the commit to which r responds.
+func (r Response) Targets() []Item {
+	return r.Items[len(r.Sums()):]
 }
 
 // awaitArrival answers a RequestArrival.

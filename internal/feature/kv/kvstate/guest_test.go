@@ -5,7 +5,6 @@ import (
 	"flag"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"testing"
 	"time"
 
@@ -20,7 +19,7 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-var rewrite = flag.Bool("rewrite", false, "rewrite the golden file of version 12")
+var rewrite = flag.Bool("rewrite", false, "rewrite the golden files from version 12 on")
 
 func commitOf(ops []Op, items ...schedulestate.Item) Command {
 	return Command{Type: CommandCommit, Ops: ops, Schedule: schedulestate.Commit(items, 0)}
@@ -57,29 +56,8 @@ func guestSamples() (commands, requests [][]byte) {
 }
 
 func TestGoldenFormatsOfVersion12(t *testing.T) {
-	s := openStore(t, simfs.New(1), "db")
 	commands, requests := guestSamples()
-
-	var got bytes.Buffer
-	for i, command := range commands {
-		result, err := s.Apply(rsm.Entry{Command: command, Offset: storage.Offset(i), Time: time.UnixMilli(900)})
-		require.NoError(t, err)
-		fmt.Fprintf(&got, "command %x: %x\n", command, result)
-	}
-	fmt.Fprintf(&got, "snapshot %x\n", snapshotOf(t, s))
-	for _, request := range requests {
-		response, err := s.Query(t.Context(), request)
-		require.NoError(t, err)
-		fmt.Fprintf(&got, "request %x: %x\n", request, response)
-	}
-
-	const path = "testdata/version12.golden"
-	if *rewrite {
-		require.NoError(t, os.WriteFile(path, got.Bytes(), 0o644))
-	}
-	want, err := os.ReadFile(path)
-	require.NoError(t, err)
-	require.Equal(t, string(want), got.String(), "a changed format needs a new version")
+	checkGolden(t, "testdata/version12.golden", commands, requests)
 }
 
 func TestAMalformedPartForTheSchedulerChangesNoKey(t *testing.T) {

@@ -14,32 +14,44 @@ const (
 	libraryEnd   = "_stele0"
 )
 
-// hidesHandled reports whether a request passes over the keys with HandledPrefix.
-func (r *Request) hidesHandled() bool {
-	return r.First < libraryFirst || r.End == "" || r.End > libraryEnd
+// bounds select the keys in [first, end). An empty end is no bound.
+type bounds struct {
+	first, end string
+	hides      bool // the keys with HandledPrefix are passed over
 }
 
-func (r *Request) contains(key string) bool {
-	inRange := key >= r.First && (r.End == "" || key < r.End)
-	return inRange && !(key >= HandledPrefix && key < handledEnd && r.hidesHandled())
+func (r *Request) bounds() bounds {
+	hides := r.First < libraryFirst || r.End == "" || r.End > libraryEnd
+	return bounds{r.First, r.End, hides}
+}
+
+// Contains reports whether a listing or watch selects a key.
+func (r *Request) Contains(key string) bool { return r.bounds().contains(key) }
+
+func (b bounds) contains(key string) bool {
+	inRange := key >= b.first && (b.end == "" || key < b.end)
+	return inRange && !(b.hides && key >= HandledPrefix && key < handledEnd)
 }
 
 // scanItems calls f for the stored keys that a listing contains, in its order, until f returns false.
 func scanItems(r *pebblestore.Reader, q Request, f func(key, stored []byte) bool) {
-	back := q.Type == RequestListBack || q.Type == RequestListKeysBack
 	scan := r.Scan
-	if back {
+	if q.Backward() {
 		scan = r.ScanBack
 	}
+	q.bounds().scan(scan, q.Backward(), f)
+}
 
+// scan calls f for the stored keys that b contains, until f returns false. back gives the direction of scan.
+func (b bounds) scan(scan func(first, end []byte, f func(key, stored []byte) bool), back bool, f func(key, stored []byte) bool) {
 	// There may be millions of hidden keys, so the scan goes around them.
-	overlaps := q.First < handledEnd && (q.End == "" || q.End > HandledPrefix)
-	if !overlaps || !q.hidesHandled() {
-		scan(itemKey(q.First), itemsEnd(q.End), f)
+	overlaps := b.first < handledEnd && (b.end == "" || b.end > HandledPrefix)
+	if !overlaps || !b.hides {
+		scan(itemKey(b.first), itemsEnd(b.end), f)
 		return
 	}
 
-	parts := [2][2]string{{q.First, HandledPrefix}, {handledEnd, q.End}}
+	parts := [2][2]string{{b.first, HandledPrefix}, {handledEnd, b.end}}
 	if back {
 		parts[0], parts[1] = parts[1], parts[0]
 	}

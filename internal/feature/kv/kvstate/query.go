@@ -66,9 +66,17 @@ func (s *store) answer(ctx context.Context, q Request) (r Response, err error) {
 		r, err = s.awaitArrival(ctx, q)
 	case RequestDelivered:
 		r, err = s.awaitDelivered(ctx, q)
+	case RequestTogether:
+		r, err = pebblestore.View(s.DB, func(r *pebblestore.Reader) (Response, error) { return readTogether(r, q) })
+	case RequestRevision:
+		r, err = pebblestore.View(s.DB, func(r *pebblestore.Reader) (Response, error) { return readPage(r, q) })
+		flagged = s.guestUsed.Load()
+		if s.usesVersion13.Load() {
+			r.Items = []Item{{}}
+		}
 	default:
 		r, err = pebblestore.View(s.DB, func(r *pebblestore.Reader) (Response, error) { return readPage(r, q) })
-		flagged = q.Type == RequestRevision && s.guestUsed.Load()
+		flagged = q.lists() && s.turns.claimed(q.Line())
 	}
 
 	if flagged {
@@ -158,7 +166,7 @@ func readHistory(r *pebblestore.Reader, q Request, t *traces) (Response, error) 
 		d := codec.NewDecoder(stored, errMalformed)
 		for _, it := range readItems(&d) {
 			page.Revision = it.Revision
-			if q.contains(it.Key) {
+			if q.Contains(it.Key) {
 				it.Value = bytes.Clone(it.Value)
 				page.Items = append(page.Items, it)
 				size += it.Size()

@@ -113,6 +113,8 @@ type store struct {
 	guestUsed atomic.Bool                         // it has ever applied a command
 	turns     turns
 
+	usesVersion13 atomic.Bool // see noteVersion
+
 	revision   atomic.Uint64 // as committed
 	watchers   watchers
 	nextExpiry atomic.Int64 // as committed
@@ -154,7 +156,12 @@ func (s *store) load() (err error) {
 	if err := s.loadGuest(); err != nil {
 		return err
 	}
-	if s.meta, err = pebblestore.View(s.DB, readMeta); err == nil {
+
+	s.meta, err = pebblestore.View(s.DB, func(r *pebblestore.Reader) (meta, error) {
+		s.usesVersion13.Store(r.Get([]byte{tableVersion}) != nil)
+		return readMeta(r)
+	})
+	if err == nil {
 		s.traces.reset(s.meta.revision)
 		s.publish()
 	}
@@ -229,11 +236,13 @@ func (s *store) Apply(e rsm.Entry) ([]byte, error) {
 	var r Response
 	switch c.Type {
 	case CommandCommit:
-		if r, err = t.commit(c); err != nil || r.Status == StatusConflict {
+		if r, err = t.commit(c); err != nil || r.Status != StatusOK {
 			return r.encode(), err
 		}
 		if c.Schedule != nil {
-			r.Items, err = t.commitRecords(e, forGuest)
+			var targets []Item
+			targets, err = t.commitRecords(e, forGuest)
+			r.Items = append(r.Items, targets...)
 		}
 	case CommandSchedule:
 		return s.applySchedule(e, forGuest)
@@ -263,16 +272,6 @@ func (s *store) Apply(e rsm.Entry) ([]byte, error) {
 	return r.encode(), nil
 }
 
-// check evaluates the conditions of ops, whose versions are cached.
-func (s *store) check(ops []Op) Response {
-	for i, op := range ops {
-		if revision := s.versions.byKey[op.Key].revision; op.Conditional && revision != op.Revision {
-			return Response{Status: StatusConflict, Revision: revision, Index: i}
-		}
-	}
-	return Response{}
-}
-
 // A change is a command while it is applied.
 type change struct {
 	s        *store
@@ -282,24 +281,26 @@ type change struct {
 	items    []Item
 }
 
-// commit applies the ops of a commit, unless a condition fails.
+// commit applies the ops of a commit, unless decide refuses it.
 func (t *change) commit(c Command) (Response, error) {
 	s := t.s
 	if err := s.loadVersions(c.Ops); err != nil {
 		return Response{}, err
 	}
 
-	r := s.check(c.Ops)
-	failed := r.Status == StatusConflict
+	r, err := s.decide(c.Ops)
+	if err != nil {
+		return r, err
+	}
 	if c.Claim.Token != 0 {
 		a := attempt{Claim: c.Claim}
-		if failed {
+		if r.Status == StatusConflict {
 			a.conflict = c.Ops[r.Index].Key
 		}
 		s.attempts = append(s.attempts, a)
 	}
 
-	if failed {
+	if r.Status != StatusOK {
 		return r, nil
 	}
 	return r, s.Write(func(w pebblestore.Writer) { t.write(w, c.Ops) })
@@ -308,8 +309,10 @@ func (t *change) commit(c Command) (Response, error) {
 // write applies ops, whose versions are loaded.
 func (t *change) write(w pebblestore.Writer, ops []Op) {
 	t.b = w
+	t.s.noteVersion(w, ops)
+
 	for _, op := range ops {
-		if op.Action == ActionCheck {
+		if !op.Writes() {
 			continue
 		}
 
@@ -320,8 +323,10 @@ func (t *change) write(w pebblestore.Writer, ops []Op) {
 		}
 
 		switch {
-		case op.Action == ActionPut:
-			t.put(op)
+		case op.Action == ActionAdd && exists:
+			t.put(op, expiry)
+		case op.Action != ActionDelete:
+			t.put(op, t.expiryAfter(op.TTL))
 			if !exists {
 				t.s.meta.keys++
 			}
@@ -332,18 +337,28 @@ func (t *change) write(w pebblestore.Writer, ops []Op) {
 	t.record()
 }
 
-func (t *change) put(op Op) {
-	it := Item{Action: ActionPut, Revision: t.revision, Value: op.Value}
+// expiryAfter returns the expiry of a key that is written with a TTL, or 0 if that is 0.
+func (t *change) expiryAfter(ttl int64) int64 {
+	if ttl == 0 {
+		return 0
+	}
+	return max(t.now, 0) + ttl
+}
+
+// put stores the key and value of op. An expiry of 0 is none.
+func (t *change) put(op Op, expiry int64) {
+	it := Item{Action: ActionPut, Revision: t.revision, Expiry: expiry, Value: op.Value}
 	m := &t.s.meta
 
-	if op.TTL > 0 {
+	if expiry != 0 {
 		t.s.ttlWrites.Add(1)
-		it.Expiry = max(t.now, 0) + op.TTL
 		t.b.Set(expiryKey(it.Expiry, op.Key), nil)
 		if m.nextExpiry == 0 || it.Expiry < m.nextExpiry {
 			m.nextExpiry = it.Expiry
 		}
-		if t.s.timers.Watch(t.s.time, time.UnixMilli(t.now), time.Duration(op.TTL)*time.Millisecond, Op{Key: op.Key, Revision: t.revision}) {
+
+		left := time.Duration(expiry-max(t.now, 0)) * time.Millisecond
+		if t.s.timers.Watch(t.s.time, time.UnixMilli(t.now), left, Op{Key: op.Key, Revision: t.revision}) {
 			notify.Wake(t.s.expiryWake)
 		}
 	}

@@ -183,7 +183,7 @@ func TestTheCheckForOverdueKeysDoesNotAllocate(t *testing.T) {
 func FuzzFormats(f *testing.F) {
 	s := openStore(f, simfs.New(1), "db")
 	command := Command{Type: CommandCommit, Ops: []Op{{ActionPut, true, 0, 2, "a", []byte("v")}}}.Encode()
-	request := Request{RequestWatch, "a", "b", 3, 0, time.Millisecond, nil}.Encode()
+	request := Request{Type: RequestWatch, First: "a", End: "b", Limit: 3, Wait: time.Millisecond}.Encode()
 	_, err := s.Apply(rsm.Entry{Command: command, Offset: 4, Time: time.UnixMilli(7)})
 	require.NoError(f, err)
 	state := snapshotOf(f, s)
@@ -205,7 +205,7 @@ func FuzzFormats(f *testing.F) {
 	for _, data := range [][]byte{command, checked, age, mark, expire, deleteRange, request, getMany, response, s.(*store).meta.encode()} {
 		f.Add(data)
 	}
-	for _, data := range slices.Concat(guestSamples()) {
+	for _, data := range slices.Concat(slices.Concat(guestSamples()), slices.Concat(samplesOfVersion13())) {
 		f.Add(data)
 	}
 	offset := storage.Offset(4)

@@ -42,7 +42,7 @@ func TestTracesHideNoChange(t *testing.T) {
 			key := keys[11+rng.Uint64N(revision-10)]
 			q := watching(key[:len(key)-rng.IntN(4)], floor-rng.Uint64N(min(floor, 500)))
 			if all.untouched(q) {
-				require.False(t, slices.ContainsFunc(keys[q.After+1:floor+1], q.contains), "%+v", q)
+				require.False(t, slices.ContainsFunc(keys[q.After+1:floor+1], q.Contains), "%+v", q)
 			}
 		}
 	}

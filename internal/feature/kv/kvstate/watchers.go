@@ -122,7 +122,7 @@ func (all *watchers) publish(revision uint64, changed []string) {
 func (all *watchers) wakeLocked(prefix, key string) {
 	// The loop runs backward because unlistLocked moves the later elements.
 	for _, w := range slices.Backward(all.byPrefix[prefix]) {
-		if w.keys.contains(key) {
+		if w.keys.Contains(key) {
 			w.quiet = all.revision
 			all.unlistLocked(w)
 			close(w.woken)

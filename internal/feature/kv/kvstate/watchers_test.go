@@ -44,7 +44,7 @@ func TestACommitWakesExactlyTheWatchersOfItsKeys(t *testing.T) {
 		changed := []string{text() + "a", text() + "\xff", "b" + text()}[:random.IntN(4)]
 		all.publish(revision, changed)
 		for _, m := range models {
-			m.woken = m.woken || slices.ContainsFunc(changed, m.contains)
+			m.woken = m.woken || slices.ContainsFunc(changed, m.Contains)
 			if !m.woken {
 				m.quiet = revision
 			}

@@ -31,7 +31,7 @@ func (*Service) ClassifyBatch(n *permit.Needs, p ext.Partition, batch []byte) {
 	case leasestate.KindName: // its commands affect nothing else
 		rsm.ClassifyBatch(n, p, batch, func([]byte) {})
 	case kvstate.KindName:
-		rsm.ClassifyBatch(n, p, batch, func(command []byte) { kvstate.Classify(n, command) })
+		rsm.ClassifyBatch(n, p, batch, func(command []byte) { kvstate.Classify(n, p.Incarnation, command) })
 	case schedulestate.Name:
 		rsm.ClassifyBatch(n, p, batch, func(command []byte) { schedulestate.Classify(n, command) })
 	default:

@@ -12,6 +12,7 @@ import (
 var (
 	KeyNotFound  = raftlog.Refused(errors.New("kv: key not found"))
 	KeyConflict  = raftlog.Refused(errors.New("kv: key has another revision"))
+	BelowBound   = raftlog.Refused(errors.New("kv: the sum would be below its bound"))
 	LeaseHeld    = raftlog.Refused(errors.New("lease: held by another"))
 	LeaseNotHeld = raftlog.Refused(errors.New("lease: not held"))
 )
