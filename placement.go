@@ -43,7 +43,7 @@ var (
 // Config.NoRebalance.
 //
 //	Refused  *NoMemberError, ErrTopicNotFound, *NoPartitionError, ErrReplicaExists,
-//	         from has no replica of the partition, or the partition's second copy waits for a third node
+//	         from has no replica of the partition, or the partition's second copy is an observer's and has no vote
 //	Retry    ErrMovePending, ErrTooManyMoves, ErrMemberDead, ErrMemberDraining,
 //	         ErrNoMajority
 //	Unknown  ctx ended; the move may have been recorded

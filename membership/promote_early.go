@@ -25,9 +25,10 @@ const (
 	// earlyVoters is the least number of voters after an early promotion.
 	earlyVoters = 3
 
-	// A learner asks every earlyEvery, for earlyFor after each change of the learners.
+	// A learner asks every earlyEvery, for earlyFor after each change of the learners. That must outlast the time
+	// that a program takes to show that it can start.
 	earlyEvery = 25 * time.Millisecond
-	earlyFor   = 2 * time.Second
+	earlyFor   = 4 * time.Second
 	// earlyRequestLasts is how long a request shows that its sender is alive. It is short, so that
 	// a node that has died is not promoted together with the next one that joins.
 	earlyRequestLasts = 200 * time.Millisecond

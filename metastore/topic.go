@@ -298,8 +298,8 @@ type Target struct {
 	// usually zero, and always on a client.
 	Second Assignment
 	// Waits is set once Add has copied the log of the partition's only replica, and follows it without a vote
-	// until a third node can take a copy. Such a move is not in progress: it does not count towards MaxMoves,
-	// Store.Moves omits it, and a client does not see it.
+	// until a third node takes a copy or the metadata has a second voter. Such a move is not in progress: it does
+	// not count towards MaxMoves, Store.Moves omits it, and a client does not see it.
 	Waits bool
 }
 

@@ -207,7 +207,7 @@ func (m *Manager) moveReplica(ctx context.Context, at TopicPartition, from, to r
 	if want := int(t.Config.Replicas); from == 0 && len(p.Replicas) >= want {
 		return fmt.Errorf("%w: %d", ErrEnoughReplicas, want)
 	}
-	if p.Target != nil && p.Target.Waits { // that move may never end, so a retry would not help
+	if m.waitsForThirdNode(p) { // a retry would not help
 		return raftlog.Refused(fmt.Errorf("topic: %v has a copy on %s already, and moves only once a third node has one too",
 			at, m.nameOf(p.Target.Add.Node)))
 	}
@@ -217,4 +217,15 @@ func (m *Manager) moveReplica(ctx context.Context, at TopicPartition, from, to r
 
 	_, err = m.cfg.Meta.StartMove(ctx, request) // fails if the partition changed since the checks above
 	return err
+}
+
+// waitsForThirdNode reports whether the second replica of p is on an observer, and has no vote until a node joins.
+// On any other member, the wait ends by itself.
+func (m *Manager) waitsForThirdNode(p metastore.Partition) bool {
+	if p.Target == nil || !p.Target.Waits {
+		return false
+	}
+
+	to, _ := m.cfg.Meta.Member(p.Target.Add.Node) // an unknown node is no observer
+	return to.Liveness.Observer
 }

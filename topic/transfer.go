@@ -74,7 +74,7 @@ func (m *Manager) successor(p metastore.Partition, at TopicPartition, to raftlog
 	}
 
 	_, isNew := p.On(to)
-	if isNew && p.Target.Waits {
+	if isNew && m.waitsForThirdNode(p) {
 		return 0, raftlog.Refused(fmt.Errorf("topic: the replica of %v on %s has no vote until a third node joins", at, m.nameOf(to)))
 	}
 	if isNew {

@@ -20,7 +20,10 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// The tests in this file grow a single node whose programs never call WaitInSync. Their times are virtual.
+// The tests in this file grow a single node, mostly with programs that never call WaitInSync. Their times are virtual.
+
+// firstVote is how long such a program runs before its node asks for a vote.
+const firstVote = 2 * time.Second
 
 func runSingleNode(t *testing.T, seed uint64, test func(c *testcluster.Cluster)) {
 	testcluster.Run(t, testcluster.Options{Nodes: 1, Seed: seed}, func(c *testcluster.Cluster) {
@@ -33,6 +36,13 @@ func runSingleNode(t *testing.T, seed uint64, test func(c *testcluster.Cluster))
 func join(c *testcluster.Cluster) int {
 	i := c.Add()
 	c.Start(i)
+	return i
+}
+
+// joinObserver starts a new node that never votes on the metadata, and returns its index.
+func joinObserver(c *testcluster.Cluster) int {
+	i := c.Add()
+	c.StartWith(i, func(cfg *stele.Config) { cfg.Observer = true })
 	return i
 }
 
@@ -89,29 +99,29 @@ func waitInSync(c *testcluster.Cluster, i int) {
 }
 
 // Property: J10
-func TestAServiceGrowsToThreeWithinASecond(t *testing.T) {
+func TestAServiceGrowsToThreeRightAfterItsFirstVote(t *testing.T) {
 	runSingleNode(t, 0, func(c *testcluster.Cluster) {
-		require.Less(c.T, timeToGrow(c, 1, 3), 700*time.Millisecond)
+		require.Less(c.T, timeToGrow(c, 1, 3), firstVote+450*time.Millisecond)
 
 		c.Kill(0)
 		require.NoError(c.T, writeOn(c, 1))
 	})
 }
 
-func TestManyPartitionsGrowWithinASecond(t *testing.T) {
+func TestManyPartitionsGrowRightAfterTheFirstVote(t *testing.T) {
 	longtest.SkipSlow(t)
 	runSingleNode(t, 0, func(c *testcluster.Cluster) {
 		_, err := c.Node(0).CreateTopic(c.T.Context(), "wide", stele.TopicConfig{Partitions: 299})
 		require.NoError(c.T, err)
-		require.Less(c.T, timeToGrow(c, 1, 3), time.Second)
+		require.Less(c.T, timeToGrow(c, 1, 3), firstVote+750*time.Millisecond)
 	})
 }
 
 // Property: J10
-func TestAFourthNodeVotesWithinASecond(t *testing.T) {
+func TestAFourthNodeVotesAfterTwoSeconds(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{}, func(c *testcluster.Cluster) {
 		c.StartAll()
-		require.Less(c.T, timeToGrow(c, 3, 4), time.Second)
+		require.Less(c.T, timeToGrow(c, 3, 4), firstVote+750*time.Millisecond)
 	})
 }
 
@@ -121,7 +131,7 @@ func TestAFourthNodeVotesWithinASecond(t *testing.T) {
 func TestAJoinerThatDiesDuringTheGrowthStopsNoPartition(t *testing.T) {
 	longtest.SkipSlow(t)
 	for step := range 16 {
-		lifetime := time.Duration(260+10*step) * time.Millisecond
+		lifetime := firstVote + time.Duration(10+10*step)*time.Millisecond
 		t.Run(lifetime.String(), func(t *testing.T) {
 			runSingleNode(t, uint64(step), func(c *testcluster.Cluster) {
 				victim := []int{join(c), join(c)}[step%2]
@@ -142,30 +152,34 @@ func TestAJoinerThatDiesDuringTheGrowthStopsNoPartition(t *testing.T) {
 // Property: J10
 func TestJoinersThatKeepCrashingGetNoVote(t *testing.T) {
 	longtest.SkipSlow(t)
-	runSingleNode(t, 0, func(c *testcluster.Cluster) {
-		c.Sleep(15 * time.Second) // the leader is no longer new
+	for _, firstRun := range []time.Duration{300 * time.Millisecond, 1900 * time.Millisecond} {
+		t.Run(firstRun.String(), func(t *testing.T) {
+			runSingleNode(t, 0, func(c *testcluster.Cluster) {
+				c.Sleep(15 * time.Second) // the leader is no longer new
 
-		joiners := []int{c.Add(), c.Add()}
-		for _, lifetime := range []time.Duration{200, 1500, 1500, 1500, 1500} {
-			for _, i := range joiners {
-				c.Start(i)
-			}
-			c.Sleep(lifetime * time.Millisecond)
-			for _, i := range joiners {
-				c.Kill(i)
-			}
-		}
+				joiners := []int{c.Add(), c.Add()}
+				for _, lifetime := range []time.Duration{firstRun, 1500 * time.Millisecond, 1500 * time.Millisecond} {
+					for _, i := range joiners {
+						c.Start(i)
+					}
+					c.Sleep(lifetime)
+					for _, i := range joiners {
+						c.Kill(i)
+					}
+				}
 
-		c.Sleep(5 * time.Second)
-		require.NoError(c.T, writeOn(c, 0))
-	})
+				c.Sleep(5 * time.Second)
+				require.NoError(c.T, writeOn(c, 0))
+			})
+		})
+	}
 }
 
 // Property: J10
-func TestASecondNodeHasACopyButNoVoteUntilAThirdJoins(t *testing.T) {
+func TestAnObserverHasACopyButNoVoteUntilAThirdNodeJoins(t *testing.T) {
 	longtest.SkipSlow(t)
 	runSingleNode(t, 0, func(c *testcluster.Cluster) {
-		second := join(c)
+		second := joinObserver(c)
 		waitInSync(c, second)
 		c.Sleep(3 * time.Minute) // longer than a stuck move lasts
 
@@ -180,23 +194,14 @@ func TestASecondNodeHasACopyButNoVoteUntilAThirdJoins(t *testing.T) {
 		require.Equal(c.T, stele.OutcomeRefused, stele.OutcomeOf(err))
 		require.ErrorContains(c.T, err, "moves only once a third node has one too")
 
-		// The metadata has two voters, so the producer must get its ID first.
-		ctx, cancel := context.WithTimeout(c.T.Context(), 5*time.Second)
-		defer cancel()
-		producer, err := c.Node(0).NewProducer(stele.ProducerConfig{})
-		require.NoError(c.T, err)
-		_, err = producer.Produce(ctx, "greetings", stele.Record{Value: []byte("together")})
-		require.NoError(c.T, err)
-
 		c.Kill(second)
-		_, err = producer.Produce(ctx, "greetings", stele.Record{Value: []byte("alone")})
-		require.NoError(c.T, err)
+		require.NoError(c.T, writeOn(c, 0))
 
-		c.Start(second)
+		c.StartWith(second, func(cfg *stele.Config) { cfg.Observer = true })
 		waitInSync(c, second)
-		require.Less(c.T, timeToGrow(c, 2, 3), time.Second)
+		waitInSync(c, join(c))
+		require.Equal(c.T, 3, voters(c))
 		require.True(c.T, slices.Contains(c.Conf(c.Group(0, "greetings", 0)).Voters, conf.Learners[0]), "the copy was kept")
-		require.Empty(c.T, problemsOf(c))
 	})
 }
 
@@ -210,7 +215,7 @@ func TestATopicThatAsksForTwoReplicasGetsTwoVoters(t *testing.T) {
 		require.NoError(c.T, tx.Produce(c.T.Context(), "greetings", stele.Record{Value: []byte("committed")}))
 		require.NoError(c.T, tx.Commit(c.T.Context()))
 
-		waitInSync(c, join(c))
+		waitInSync(c, joinObserver(c))
 		c.Sleep(3 * time.Minute) // new partitions are not listed as problems
 		require.Greater(c.T, strings.Count(problemsOf(c), "partitions_under_replicated"), 1)
 
@@ -219,13 +224,6 @@ func TestATopicThatAsksForTwoReplicasGetsTwoVoters(t *testing.T) {
 		c.Sleep(5 * time.Second)
 		require.Equal(c.T, 2, voters(c))
 		require.NotContains(c.T, problemsOf(c), "partitions_under_replicated")
-
-		// The rest of the problem's advice.
-		_, err = c.Node(0).SetReplicas(c.T.Context(), "greetings", 0)
-		require.NoError(c.T, err)
-		c.Sleep(5 * time.Second)
-		require.Equal(c.T, 2, voters(c))
-		timeToGrow(c, 2, 3)
 	})
 }
 
@@ -244,7 +242,7 @@ func TestACommitReachesAPartitionThatWasAddedOnTwoNodes(t *testing.T) {
 		}
 		commit(0)
 
-		waitInSync(c, join(c))
+		waitInSync(c, joinObserver(c))
 		_, err = c.Node(0).AddPartitions(ctx, "greetings", 2)
 		require.NoError(c.T, err)
 		commit(1)
@@ -270,25 +268,6 @@ func TestEitherOfTwoNodesCanBeDecommissioned(t *testing.T) {
 	}
 }
 
-// The other joiner keeps its replica, which may be the only copy besides that of the first node.
-func TestAJoinerThatNeverReturnsIsGivenUp(t *testing.T) {
-	longtest.SkipSlow(t)
-	runSingleNode(t, 0, func(c *testcluster.Cluster) {
-		second := join(c)
-		third := join(c)
-		require.True(c.T, virtual.Until(time.Second, time.Millisecond, func() bool { return moveOf(c) != nil }))
-		c.Kill(third)
-		onSecond := func(a metastore.Assignment) bool { return a.Node == c.Node(second).Status().Node }
-		require.True(c.T, virtual.Until(time.Minute, time.Second, func() bool { return slices.ContainsFunc(moveOf(c).Added(), onSecond) }))
-		kept := moveOf(c).Added()[slices.IndexFunc(moveOf(c).Added(), onSecond)]
-
-		require.True(c.T, virtual.Until(20*time.Minute, 10*time.Second, func() bool { return moveOf(c) != nil && moveOf(c).Waits }))
-		require.Equal(c.T, kept, moveOf(c).Add)
-		require.Equal(c.T, 1, voters(c))
-		waitInSync(c, second)
-	})
-}
-
 // noCopies keeps a node from copying the logs of partitions. It still gets the metadata, and so its vote.
 type noCopies struct{ transport.Transport }
 
@@ -304,7 +283,7 @@ func TestANodeThatRestoresTheQuorumKeepsItsCopy(t *testing.T) {
 	longtest.Skip(t)
 	runSingleNode(t, 0, func(c *testcluster.Cluster) {
 		second := join(c)
-		waitInSync(c, second)
+		require.True(c.T, virtual.Until(time.Second, time.Millisecond, func() bool { return moveOf(c) != nil && moveOf(c).Waits }))
 		kept := moveOf(c).Add
 
 		third := c.Add()
@@ -319,14 +298,14 @@ func TestANodeThatRestoresTheQuorumKeepsItsCopy(t *testing.T) {
 		c.Sleep(16 * time.Minute)
 		c.Start(second)
 		c.Sleep(time.Minute)
-		require.Contains(c.T, moveOf(c).Added(), kept)
+		require.Contains(c.T, c.Conf(c.Group(0, "greetings", 0)).Voters, kept.Replica)
 	})
 }
 
 func TestTheCopyWithoutAVoteCanBeRecovered(t *testing.T) {
 	longtest.SkipSlow(t)
 	runSingleNode(t, 0, func(c *testcluster.Cluster) {
-		second := join(c)
+		second := joinObserver(c)
 		waitInSync(c, second)
 		require.NoError(c.T, writeOn(c, 0))
 		c.Sleep(time.Second)
@@ -347,6 +326,6 @@ func TestAnOlderClusterGrowsOneReplicaAtATime(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Nodes: 1, Config: older}, func(c *testcluster.Cluster) {
 		startSingleNode(c)
 		timeToGrow(c, 1, 2)
-		require.Less(c.T, timeToGrow(c, 2, 3), time.Second)
+		require.Less(c.T, timeToGrow(c, 2, 3), firstVote+750*time.Millisecond)
 	})
 }

@@ -195,11 +195,7 @@ func topicProblems(t *metastore.Topic, partitions map[storage.GroupID]*Partition
 		}
 
 		if k == problem.PartitionsUnderReplicated && waits {
-			detail += " A second node has a copy, but writes do not wait for it until a third node has one too."
-			if !t.IsSystem() {
-				detail += " To stay at two nodes, run `stele resize -topic " + t.Name + " -replicas 2`; writes then need both. " +
-					"Once this problem has ended, run it with `-replicas 0`, so that the topic grows with the cluster again."
-			}
+			detail += " A second node has a copy, but writes do not wait for it until the metadata has a second voter."
 		}
 
 		if k == problem.PartitionsOffline && t.IsSystem() {

@@ -46,8 +46,9 @@ func dueCopies(v View, self raftlog.NodeID) (due []Partition) {
 	return due
 }
 
-// onlyFollows reports whether self must catch up in p as a learner, but does not wait for its vote. That vote
-// depends on another node's copy, and to wait for it would block a rollout that starts one node at a time.
+// onlyFollows reports whether self must catch up in p as a learner, but does not wait for its vote. An observer's vote
+// depends on a further node. That of a node that has restarted may depend on another node's copy or release, and to
+// wait for it would block a rollout.
 func (c *Check) onlyFollows(v View, p Partition, self raftlog.NodeID) bool {
 	if !p.Target.Adds() || p.Target.Add.Node != self {
 		return false
@@ -62,7 +63,8 @@ func (c *Check) onlyFollows(v View, p Partition, self raftlog.NodeID) bool {
 		_, holds := p.On(m.Node)
 		return !holds && m.Liveness.TakesReplicas()
 	}
-	return p.Target.Waits && (c.cfg.Restarted || !slices.ContainsFunc(v.Members, mayTakeCopy))
+	loneObserver := v.member(self).Liveness.Observer && !slices.ContainsFunc(v.Members, mayTakeCopy)
+	return p.Target.Waits && (c.cfg.Restarted || loneObserver)
 }
 
 // followed returns the partitions for which onlyFollows holds, and whose replica is not marked dead.
@@ -108,8 +110,13 @@ func (c *Check) missingGrowth(ctx context.Context, v View, self raftlog.NodeID, 
 	// The last plan may be older than a member that has no replica yet. A running copy is awaited
 	// in any case, which saves the request for the leader's report.
 	planned := hasReplicas || time.Since(c.openSince) >= plannedAfter
-	copying := slices.ContainsFunc(due, func(p Partition) bool { return p.Target != nil && !p.Target.Stuck && !p.Target.Waits })
-	if planned && !copying {
+	runs := func(p Partition) bool {
+		if p.Target != nil && p.Target.Waits { // self gets its vote even if a third copy fits nowhere
+			return p.Target.Add.Node == self && len(v.Conf.Voters) > 1
+		}
+		return p.Target != nil && !p.Target.Stuck
+	}
+	if planned && !slices.ContainsFunc(due, runs) {
 		noRoom := c.noRoom(ctx, v.Leader)
 		due = slices.DeleteFunc(due, func(p Partition) bool { return noRoom[p.Group] })
 	}

@@ -98,6 +98,7 @@ type moveWork struct {
 	busy   atomic.Bool // a step is running
 
 	begun      time.Time // monotonic; when this leader first saw the move
+	copied     time.Time // monotonic; when a new replica first caught up, or zero
 	transferAt time.Time // monotonic; the earliest time for another leadership transfer
 }
 
@@ -105,6 +106,14 @@ type moveWork struct {
 func (w *moveWork) hurries() bool {
 	target := w.r.Where().Target
 	return target.Adds() && target.Remove == 0 && time.Since(w.begun) < hurryFor
+}
+
+// copiedFor returns the time since a new replica first caught up, or 0 if none has.
+func (w *moveWork) copiedFor() time.Duration {
+	if w.copied.IsZero() {
+		return 0
+	}
+	return time.Since(w.copied)
 }
 
 // Run runs until the manager is closed.
@@ -444,27 +453,6 @@ func (mv *Mover) facts(w *moveWork, place metastore.Partition, now time.Time) *m
 		return f
 	}
 
-	f.needsPair = mv.needsPair(w.r, place)
-	f.unproven = mv.unproven(place.Target)
-	var notLost []storage.ReplicaID
-	for _, a := range place.Target.Added() {
-		state := mv.destination(a.Node)
-		if slices.Contains(s.Conf.Learners, a.Replica) && mv.awaits(w.r, place, a.Node, copies) {
-			state = destinationDead
-			w.stuck = now // after its return, the destination needs time to show progress
-		}
-		if state <= destinationDead {
-			notLost = append(notLost, a.Replica)
-		}
-		f.destination = max(f.destination, state)
-	}
-	f.survivor = survivorOf(notLost, s.Progress)
-	if f.destination == destinationAlive && place.Target.Stuck && now.Sub(w.stuck) >= lostAfter {
-		f.destination = destinationStuck
-	}
-	if yields(place, copies) {
-		f.destination = destinationYields
-	}
 	to, _ := mv.Env.Meta.Member(place.Target.Add.Node)
 	f.replacesLost = to.Liveness.Replaces != 0 && to.Liveness.Replaces == local.NodeOf(place, place.Target.Remove)
 
@@ -494,6 +482,34 @@ func (mv *Mover) facts(w *moveWork, place metastore.Partition, now time.Time) *m
 	}
 	f.caughtUp = caughtUp == len(added)
 	f.declined = f.successor && !successorHasSpace
+
+	if caughtUp > 0 && w.copied.IsZero() {
+		w.copied = time.Now()
+	}
+	f.needsPair = mv.needsPair(w.r, place, w.copiedFor())
+	f.unproven = mv.unproven(place.Target)
+
+	var notLost []storage.ReplicaID
+	for _, a := range place.Target.Added() {
+		// To await one replica of a pair would keep the vote from the other, once that has caught up.
+		holdsUpOther := len(added) == 2 && caughtUp > 0
+		state := mv.destination(a.Node)
+		if !holdsUpOther && slices.Contains(s.Conf.Learners, a.Replica) && mv.awaits(w.r, place, a.Node, copies) {
+			state = destinationDead
+			w.stuck = now // after its return, the destination needs time to show progress
+		}
+		if state <= destinationDead {
+			notLost = append(notLost, a.Replica)
+		}
+		f.destination = max(f.destination, state)
+	}
+	f.survivor = survivorOf(notLost, s.Progress)
+	if f.destination == destinationAlive && place.Target.Stuck && now.Sub(w.stuck) >= lostAfter {
+		f.destination = destinationStuck
+	}
+	if yields(place, copies) {
+		f.destination = destinationYields
+	}
 	return f
 }
 

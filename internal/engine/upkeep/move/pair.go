@@ -2,6 +2,7 @@ package move
 
 import (
 	"slices"
+	"time"
 
 	"github.com/stelelog/stele/internal/engine/local"
 	"github.com/stelelog/stele/internal/health/standing"
@@ -17,7 +18,7 @@ import (
 //
 //	target            configuration    next step
 //	add B             {A} + B          once B has caught up, record that the move waits
-//	add B, waiting    {A} + B          none; the planner adds C when a node can take it
+//	add B, waiting    {A} + B          the planner adds C if a node can take it; else see mayWait
 //	add B and C       {A} + B          add C as a learner
 //	                  {A} + B C        once both have caught up, promote both
 //	                  {A}{A B C}       wait for the group to leave the joint configuration
@@ -25,6 +26,13 @@ import (
 //
 // A move with two destinations is called a pair. If it loses one, it goes on with the other, whose copy may be the
 // only one besides that of the voter.
+//
+// While a move waits, writes are acknowledged on one disk. That is worth it only as long as the cluster would survive
+// the death of B, so B gets its vote alone once the metadata has several voters and no third copy is coming.
+
+// thirdWithin is how long a complete copy waits for the planner to add a third. The planner may have no slot for the
+// pair, or find no room for it.
+const thirdWithin = 30 * time.Second
 
 // addedBy returns the replicas that a move, which may be nil, adds.
 func addedBy(target *metastore.Target) (ids []storage.ReplicaID) {
@@ -48,14 +56,26 @@ func needsPair(t *metastore.Topic, p metastore.Partition, members []metastore.Me
 	return !sourceDrains && !status.AnyDisposable(members)
 }
 
-func (mv *Mover) needsPair(r *local.Replica, place metastore.Partition) bool {
+// mayWait reports whether the second replica of p may still go without a vote. The metadata has that many voters, and
+// the copy has been complete for copiedFor.
+func mayWait(p metastore.Partition, members []metastore.Member, voters int, copiedFor time.Duration) bool {
+	mayBeThird := func(m metastore.Member) bool {
+		_, holds := p.On(m.Node)
+		return !holds && m.Liveness.TakesReplicas()
+	}
+	return voters == 1 || (copiedFor < thirdWithin && slices.ContainsFunc(members, mayBeThird))
+}
+
+// needsPair reports whether the new replica of r, whose copy has been complete for copiedFor, gets no vote alone.
+func (mv *Mover) needsPair(r *local.Replica, place metastore.Partition, copiedFor time.Duration) bool {
 	meta := mv.Env.Meta
 	if len(place.Replicas) != 1 || meta.ClusterVersion() < since.PairedMoves {
 		return false
 	}
 
+	members := meta.Members()
 	t, err := meta.TopicByIncarnation(r.Incarnation)
-	if err != nil || !needsPair(&t, place, meta.Members()) {
+	if err != nil || !needsPair(&t, place, members) || !mayWait(place, members, len(meta.GroupStatus().Conf.Voters), copiedFor) {
 		return false
 	}
 
@@ -97,10 +117,16 @@ func (mv *Mover) unproven(target *metastore.Target) bool {
 }
 
 // rests reports whether the move of r waits, and has no step until the metadata changes or its destination is
-// lost. Every partition of a cluster may be in that state for good, so such a move is not polled.
+// lost. Every partition of a node with an observer may be in that state for good, so such a move is not polled.
 func (mv *Mover) rests(r *local.Replica) bool {
 	place := r.Where()
-	if place.Target == nil || !place.Target.Waits || !r.Lead.Load().Learners || !mv.needsPair(r, place) {
+	if place.Target == nil || !place.Target.Waits || !r.Lead.Load().Learners || !mv.needsPair(r, place, 0) {
+		return false
+	}
+
+	// Another member's vote on the metadata would end the wait, and does not wake the mover.
+	mayVote := func(m metastore.Member) bool { return m.Node != mv.Env.Node && !m.Liveness.Observer }
+	if slices.ContainsFunc(mv.Env.Meta.Members(), mayVote) {
 		return false
 	}
 

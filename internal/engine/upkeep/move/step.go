@@ -195,7 +195,7 @@ func (f *moveFacts) stepOfLearner() nextStep {
 	case !f.caughtUp:
 		return nextStep{step: stepWait, phase: phaseFills, why: "the new replica is not caught up"}
 	case f.needsPair:
-		return nextStep{step: stepPause, phase: phaseFills, why: "the new replica gets no vote until a third node has a copy"}
+		return nextStep{step: stepPause, phase: phaseFills, why: "the new replica waits for a third one, or for a vote on the metadata"}
 	case f.storeLoading:
 		return nextStep{step: stepWait, phase: phaseFills, why: "the store has not loaded on the new replica"}
 	case f.contested:
