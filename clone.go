@@ -10,9 +10,13 @@ import (
 // haltIfClone waits until the node turns out to run on a copy of a member's directory. It then disconnects the
 // node, marks the directory so that no later Open succeeds, and fails the node.
 func (n *Node) haltIfClone() {
+	fs := n.store.Internals().FS
 	watch := clones.Watch{
 		Transport: n.net.Transport,
+		FS:        fs,
+		Dir:       n.store.Dir(),
 		Self:      func() NodeID { return n.ids().Node },
+		Admitted:  func() bool { return n.Readiness().Ready() },
 		Members:   n.membersWhileCutOff,
 	}
 	if !watch.Wait(n.ctx) {
@@ -22,7 +26,6 @@ func (n *Node) haltIfClone() {
 	// The original may restart at any moment, so this does not wait for the disk.
 	_ = n.net.Transport.Close() // the connections are closed even after an error
 
-	fs := n.store.Internals().FS
 	if err := clones.Mark(fs, n.store.Dir()); err != nil {
 		n.log.Error("cannot record in the data directory that it is a copy; do not start the node again", zap.Error(err))
 	}

@@ -10,6 +10,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/disk/fsync"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/virtual"
@@ -69,6 +70,16 @@ func (r *cloneRig) openClone(advertise string) (*stele.Node, error) {
 
 	r.t.Cleanup(node.Abort)
 	return node, nil
+}
+
+// runClone runs a node from the snapshot, kills it after a while, and returns its last readiness.
+func (r *cloneRig) runClone(lifetime time.Duration) stele.ReadinessCode {
+	clone, err := r.openClone(cloneAddr)
+	require.NoError(r.t, err)
+	defer clone.Abort()
+
+	time.Sleep(lifetime)
+	return clone.Readiness().Code
 }
 
 func TestARefusedCloneHaltsAndStaysHalted(t *testing.T) {
@@ -161,5 +172,37 @@ func TestAMovedNodeThatIsRefusedBrieflyDoesNotHalt(t *testing.T) {
 		}
 		time.Sleep(90 * time.Second)
 		require.Equal(t, stele.NoLeader, moved.Readiness().Code)
+	})
+}
+
+// Its supervisor sees that the clone is not ready, and does not wait for a minute.
+func TestACloneThatKeepsBeingRestartedHalts(t *testing.T) {
+	longtest.SkipSlow(t)
+	virtual.Test(t, func(t *testing.T) {
+		r := newCloneRig(t, false)
+		require.Equal(t, stele.NoLeader, r.runClone(45*time.Second))
+		require.Equal(t, stele.Failed, r.runClone(45*time.Second))
+
+		_, err := r.openClone(cloneAddr)
+		require.ErrorContains(t, err, "delete data/CLONED")
+
+		// An operator who follows the advice gets the whole minute again.
+		require.NoError(t, r.snapshot.Remove("data/CLONED"))
+		require.Equal(t, stele.NoLeader, r.runClone(45*time.Second))
+	})
+}
+
+func TestAnAdmissionEndsTheCountOfRefusals(t *testing.T) {
+	longtest.SkipSlow(t)
+	virtual.Test(t, func(t *testing.T) {
+		r := newCloneRig(t, false)
+
+		// The member was refused for 50 s, as after a move while its last run was still connected.
+		require.NoError(t, r.nodes[cloned].Close(t.Context()))
+		require.NoError(t, fsync.ReplaceFile(r.disks[cloned], "data/REFUSED", make([]byte, 10)))
+		r.open(cloned)
+		time.Sleep(10 * time.Second)
+
+		require.Equal(t, stele.NoLeader, r.runClone(45*time.Second))
 	})
 }

@@ -1,7 +1,8 @@
 // Package clones stops a process that runs on a copy of a member's data directory.
 //
 // The other members refuse such a clone only while its original is connected. A clone that kept trying would
-// take the member's place at the original's next restart. So it gives up, and marks its directory.
+// take the member's place at the original's next restart. So it gives up, and marks its directory. A supervisor may
+// restart it sooner, so the directory also keeps the count of its refusals.
 //
 // An original that returns while its clone is connected is refused in the same way. The member's recorded
 // address tells the two apart: the process at that address never gives up.
@@ -16,6 +17,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
+
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
@@ -24,9 +27,9 @@ import (
 )
 
 const (
-	// patience is how long a process must be refused without a break. A node that has moved is refused too, but
-	// only until the connections of its last run have timed out.
-	patience = time.Minute
+	// patience is the number of checks, which span a minute, at which a process must be refused. A node that has
+	// moved is refused too, but only until the connections of its last run have timed out.
+	patience = 13
 	// checkEvery is the pause between two checks, and checkTimeout bounds each of their requests.
 	checkEvery   = 5 * time.Second
 	checkTimeout = 3 * time.Second
@@ -35,22 +38,30 @@ const (
 // A Watch finds out whether this process is a clone. All fields are required.
 type Watch struct {
 	Transport transport.Transport
+	FS        vfs.FS
+	Dir       string
 	Self      func() raftlog.NodeID
+	// Admitted reports whether the node is in contact with its cluster.
+	Admitted func() bool
 	// Members returns the members that the data directory lists, or nil while the node has no reason for doubt.
 	Members func() []metastore.Member
 }
 
-// Wait reports true once the process has been refused as a clone for a minute, and false if ctx ends first.
+// Wait reports true once the node has been refused as a clone for a minute since it was last admitted, in this run
+// and earlier ones. It reports false if ctx ends first.
 func (w Watch) Wait(ctx context.Context) bool {
-	var since time.Time // monotonic; zero unless the last check has found a clone
+	refusals := loadRefusals(w.FS, w.Dir)
 	for clock.Sleep(ctx, checkEvery, nil) == nil {
 		switch {
-		case !w.isClone(ctx) || ctx.Err() != nil:
-			since = time.Time{}
-		case since.IsZero():
-			since = time.Now()
-		case time.Since(since) >= patience:
-			return true
+		case refusals > 0 && w.Admitted():
+			refusals = 0
+			forgetRefusals(w.FS, w.Dir)
+		case w.isClone(ctx) && ctx.Err() == nil:
+			refusals++
+			if refusals >= patience {
+				return true
+			}
+			saveRefusals(w.FS, w.Dir, refusals)
 		}
 	}
 	return false

@@ -22,9 +22,14 @@ func Halted(fsys vfs.FS, dir string) error {
 		dir, fsys.PathJoin(dir, markFile)))
 }
 
-// Mark durably makes Check fail for dir.
+// Mark durably makes Check fail for dir. If an operator removes the mark, the refusals count from zero.
 func Mark(fsys vfs.FS, dir string) error {
-	return fsync.ReplaceFile(fsys, fsys.PathJoin(dir, markFile), []byte(Halted(fsys, dir).Error()+"\n"))
+	if err := fsync.ReplaceFile(fsys, fsys.PathJoin(dir, markFile), []byte(Halted(fsys, dir).Error()+"\n")); err != nil {
+		return err
+	}
+
+	forgetRefusals(fsys, dir)
+	return nil
 }
 
 // Check returns the error of Halted if dir is marked, or an error of the file system.
