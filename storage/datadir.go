@@ -202,6 +202,12 @@ func lockDir(fsys FS, dir string) (io.Closer, error) {
 		return lock, nil
 	}
 
+	// A file system without locks gives one of these, often as a bare errno.
+	if errors.Is(err, syscall.ENOLCK) || errors.Is(err, syscall.EINVAL) || errors.Is(err, errors.ErrUnsupported) {
+		return nil, fmt.Errorf("storage: the file system of %s cannot lock files, so two processes could write to it at once; "+
+			"use a directory on another file system, such as ext4 or XFS: %w", dir, err)
+	}
+
 	// Failing to create the file is a *fs.PathError. A held lock is a bare errno, plain text,
 	// or EAGAIN in any form.
 	var pathErr *fs.PathError

@@ -7,6 +7,8 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+
+	"github.com/stelelog/stele/internal/disk/fsync"
 )
 
 // SyncDir makes the names in a directory durable. It does nothing on Windows, which cannot sync one.
@@ -19,7 +21,7 @@ func SyncDir(dir string) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(f.Sync(), f.Close())
+	return errors.Join(fsync.ExplainDir(dir, f.Sync()), f.Close())
 }
 
 // WriteFile creates or replaces a file at once with what fill writes to a temporary file beside it,

@@ -5,6 +5,7 @@ package fsync
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"io/fs"
 	"syscall"
 
@@ -45,7 +46,21 @@ func Dir(fsys vfs.FS, path string) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(d.Sync(), d.Close())
+	return errors.Join(ExplainDir(path, d.Sync()), d.Close())
+}
+
+// ExplainDir adds the cause to err, the result of syncing the directory at path, if the file system has no such
+// operation. The system call says only "invalid argument".
+func ExplainDir(path string, err error) error {
+	if !isUnsupported(err) {
+		return err
+	}
+	return fmt.Errorf("the file system of %s cannot sync directories, so a power loss could lose its files; "+
+		"use a directory on another file system, such as ext4 or XFS: %w", path, err)
+}
+
+func isUnsupported(err error) bool {
+	return errors.Is(err, syscall.EINVAL) || errors.Is(err, errors.ErrUnsupported)
 }
 
 // IsImpossible reports whether an error from syncing a directory means that this process can never sync it. Either it
@@ -54,6 +69,5 @@ func Dir(fsys vfs.FS, path string) error {
 // Ignore such an error only for the parent of a directory that the operator has provided. That directory may be a
 // mount point, whose name is the operator's responsibility.
 func IsImpossible(err error) bool {
-	unsupported := errors.Is(err, syscall.EINVAL) || errors.Is(err, syscall.EROFS) || errors.Is(err, errors.ErrUnsupported)
-	return unsupported || errors.Is(err, fs.ErrPermission)
+	return isUnsupported(err) || errors.Is(err, syscall.EROFS) || errors.Is(err, fs.ErrPermission)
 }
