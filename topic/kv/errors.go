@@ -34,6 +34,15 @@ var (
 	errMalformed = raftlog.Refused(errors.New("kv: the replica does not understand the request"))
 )
 
+// ErrContended means that the function of a transaction is slow, and has run 20 times without a commit, because what it
+// had read kept changing. Nothing was changed, and the outcome is Retry.
+var ErrContended = raftlog.Retry(errors.New("kv: a slow transaction keeps conflicting: move its slow work out of the function"))
+
+// A rangeChanged is the error of a commit whose transaction has listed a range that has changed. No caller sees it.
+type rangeChanged struct{ line string }
+
+func (rangeChanged) Error() string { return "kv: a listed range has changed" }
+
 // An AddError reports the first [Add] of a commit that has failed. Nothing was changed, and the outcome is Refused.
 // Its text has neither the key nor the value.
 type AddError struct {
@@ -57,6 +66,8 @@ type ConflictError struct {
 
 func (e *ConflictError) Error() string {
 	switch {
+	case e.Actual == uncommitted:
+		return fmt.Sprintf("%v: the transaction has written it", ErrExists)
 	case e.Expected == 0:
 		return fmt.Sprintf("%v with revision %d", ErrExists, e.Actual)
 	case e.Actual == 0:

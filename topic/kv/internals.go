@@ -6,6 +6,10 @@ import "github.com/stelelog/stele/internal/engine/access"
 func Internals() access.KeyValues[Store, Tx, Op] {
 	return access.KeyValues[Store, Tx, Op]{
 		Failed:  func(err error) Op { return Op{err: err} },
-		Belongs: func(tx *Tx, s *Store) bool { return tx.store.Topic() == s.Topic() },
+		Belongs: func(tx *Tx, s *Store) bool { return tx.store.id == s.id },
+		Merging: func(o Op, merge func(old, value []byte) []byte) Op {
+			o.merge = merge
+			return o
+		},
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"iter"
 
+	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/feature/kv/kvstate"
 	"github.com/stelelog/stele/internal/feature/store/pebblestore"
 	"github.com/stelelog/stele/internal/feature/store/stores"
@@ -39,13 +40,26 @@ type Page struct {
 }
 
 // List returns a page of the keys that begin with prefix, which may be empty.
+//
+// With the context of a transaction's function, List is [Tx.List]. Below cluster version 13, it instead reads
+// outside the transaction, and logs a warning.
 func (s *Store) List(ctx context.Context, prefix string, cfg ListConfig) (Page, error) {
+	switch tx := s.enclosing(ctx); {
+	case tx == nil || tx.hasEnded():
+	case !tx.store.handle.Supports(since.StoreRanges):
+		s.handle.WarnOnce("a transaction does not notice changes of the keys that it lists, until the cluster has version 13")
+		defer tx.timed(&tx.reading)()
+	default:
+		if page, err := tx.List(ctx, prefix, cfg); err != stele.ErrTxDone {
+			return page, err
+		}
+	}
 	return s.list(ctx, prefix, cfg, stores.Read{Stale: s.stale})
 }
 
 // All iterates over the keys that begin with prefix, which may be empty, in byte order. It reads a
 // [Page] at a time, so it yields a key that exists throughout exactly once, and may miss one that
-// is added meanwhile. An error ends the iteration.
+// is added meanwhile. An error ends the iteration. It joins a transaction as [Store.List] does.
 func (s *Store) All(ctx context.Context, prefix string) iter.Seq2[Entry, error] {
 	return func(yield func(Entry, error) bool) {
 		after := ""
@@ -71,11 +85,8 @@ func (s *Store) All(ctx context.Context, prefix string) iter.Seq2[Entry, error] 
 
 // list is List, with the options of read.
 func (s *Store) list(ctx context.Context, prefix string, cfg ListConfig, read stores.Read) (Page, error) {
-	if err := cmp.Or(checkKey("prefix", prefix, 0), checkKey("ListConfig.After", cfg.After, 0), checkKey("ListConfig.Until", cfg.Until, 0)); err != nil {
+	if err := cfg.check(prefix); err != nil {
 		return Page{}, err
-	}
-	if cfg.Limit < 0 || cfg.Limit > kvstate.MaxLimit {
-		return Page{}, invalid.Field("ListConfig.Limit", cfg.Limit, "0 to 10000")
 	}
 
 	if cfg.Reverse {
@@ -84,9 +95,7 @@ func (s *Store) list(ctx context.Context, prefix string, cfg ListConfig, read st
 		}
 	}
 
-	read.Request = cfg.request(prefix).Encode()
-	read.Size = stores.SizePage
-	r, err := s.decode(s.handle.Query(ctx, read))
+	r, err := s.readPage(ctx, cfg.request(prefix), read)
 	if err != nil {
 		return Page{}, err
 	}
@@ -102,6 +111,23 @@ func (s *Store) list(ctx context.Context, prefix string, cfg ListConfig, read st
 		page.Next = r.Items[n-1].Key
 	}
 	return page, nil
+}
+
+// readPage sends a request whose response is about as large as a page, with the options of read.
+func (s *Store) readPage(ctx context.Context, q kvstate.Request, read stores.Read) (kvstate.Response, error) {
+	read.Request = q.Encode()
+	read.Size = stores.SizePage
+	return s.decode(s.handle.Query(ctx, read))
+}
+
+func (cfg ListConfig) check(prefix string) error {
+	if err := cmp.Or(checkKey("prefix", prefix, 0), checkKey("ListConfig.After", cfg.After, 0), checkKey("ListConfig.Until", cfg.Until, 0)); err != nil {
+		return err
+	}
+	if cfg.Limit < 0 || cfg.Limit > kvstate.MaxLimit {
+		return invalid.Field("ListConfig.Limit", cfg.Limit, "0 to 10000")
+	}
+	return nil
 }
 
 // request returns the request for a page of the keys with a prefix.

@@ -4,6 +4,8 @@ import (
 	"context"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/feature/kv/kvstate"
 	"github.com/stelelog/stele/internal/feature/store/stores"
@@ -30,17 +32,15 @@ type turn struct {
 	claim     kvstate.Claim // of the next commit
 	inLine    bool          // the store may have the claim
 	conflicts int
-	claims    int           // conflicts that were followed by a claim
-	waited    time.Duration // for turns, during the current attempt
+	claims    int // conflicts that were followed by a claim
 }
 
-// await reads a key once the transactions before this one are done with it.
-func (t *turn) await(ctx context.Context, key string) (kvstate.Item, error) {
-	s := t.store
-	began := time.Now()
-	defer func() { t.waited += time.Since(began) }()
+// awaitKey reads a key once the transactions before this one are done with it.
+func (tx *Tx) awaitKey(ctx context.Context, key string) (kvstate.Item, error) {
+	defer tx.timed(&tx.waiting)()
 
-	q := kvstate.Request{Type: kvstate.RequestTurn, First: key, After: uint64(t.claim.Token), Wait: turnWait}
+	s := tx.store
+	q := kvstate.Request{Type: kvstate.RequestTurn, First: key, After: uint64(tx.token), Wait: turnWait}
 	for range maxTurnWaits {
 		r, err := s.decode(s.handle.Query(ctx, stores.Read{Request: q.Encode(), Wait: q.Wait}))
 		if err != nil || r.Status != kvstate.StatusMore {
@@ -48,6 +48,20 @@ func (t *turn) await(ctx context.Context, key string) (kvstate.Item, error) {
 		}
 	}
 	return s.getItem(ctx, key, false)
+}
+
+// awaitLines waits until the transactions before this one are done with all of the keys. The caller then reads
+// them, because one of those transactions may have changed a key whose wait had already ended.
+func (tx *Tx) awaitLines(ctx context.Context, keys []string) error {
+	// A response does not say which keys have a line. For the others, the wait ends at once.
+	waits, ctx := errgroup.WithContext(ctx)
+	for _, key := range keys {
+		waits.Go(func() error {
+			_, err := tx.awaitKey(ctx, key)
+			return err
+		})
+	}
+	return waits.Wait()
 }
 
 // noteCommit accounts for the result of a commit with the current claim.
@@ -58,10 +72,8 @@ func (t *turn) noteCommit(err error) {
 }
 
 // noteConflict prepares the claim of the next attempt, after one that has failed on a key that it writes or only
-// reads. It reports whether the transaction is in line.
+// reads. took excludes the waits for turns. It reports whether the transaction is in line.
 func (t *turn) noteConflict(took time.Duration, writes bool) bool {
-	took -= t.waited
-	t.waited = 0
 	t.conflicts++
 
 	// A slow transaction would hold up the others, and lose all the same.

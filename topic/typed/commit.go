@@ -1,6 +1,7 @@
 package typed
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/stelelog/stele"
@@ -20,6 +21,28 @@ func (s Store[T]) GetIn(ctx context.Context, tx *kv.Tx, key string) (Entry[T], e
 		return Entry[T]{}, err
 	}
 	return s.Decode(e)
+}
+
+// GetManyIn is like [Store.GetIn] for several keys, as [kv.Tx.GetMany] is. The entry of an absent key has revision 0
+// and the zero T. If entries cannot be decoded, it returns the first *[DecodeError] with all entries.
+func (s Store[T]) GetManyIn(ctx context.Context, tx *kv.Tx, keys ...string) ([]Entry[T], error) {
+	if err := s.checkTx(tx); err != nil {
+		return nil, err
+	}
+
+	encoded, err := tx.GetMany(ctx, keys...)
+	if err != nil {
+		return nil, err
+	}
+	return s.decodeAll(encoded)
+}
+
+// ListIn is like [Store.List] within a transaction of s.KV, as [kv.Tx.List] is.
+func (s Store[T]) ListIn(ctx context.Context, tx *kv.Tx, prefix string, cfg kv.ListConfig) (Page[T], error) {
+	if err := s.checkTx(tx); err != nil {
+		return Page[T]{}, err
+	}
+	return s.decodePage(tx.List(ctx, prefix, cfg))
 }
 
 // PutIn adds the result of [Store.Op] to a transaction of s.KV. After an error, the transaction
@@ -91,8 +114,7 @@ func add(tx *kv.Tx, op kv.Op, err error) error {
 		return &stele.InvalidError{Field: "tx", Value: "nil", Allowed: "a transaction of kv.Store.Transact"}
 	}
 
-	tx.Add(op)
-	return err
+	return cmp.Or(err, tx.Add(op))
 }
 
 // StoreWorker returns a handler for a queue on the topic that commits the changes of handle exactly

@@ -142,7 +142,7 @@ func TestStoreWorker(t *testing.T) {
 		handle := typed.JSON[[]int]("orders", nil).StoreWorker(r.store, func(ctx context.Context, tx *kv.Tx, v []int) error {
 			sum, _ := sums.GetIn(ctx, tx, "sum")
 			if runs++; runs == 1 {
-				_, err := sums.Put(ctx, "sum", 100) // a conflict
+				_, err := sums.Put(kv.Outside(ctx), "sum", 100) // a conflict
 				require.NoError(t, err)
 			}
 

@@ -16,7 +16,8 @@ import (
 // *stele.InvalidError.
 //
 // A Store is safe for concurrent use if its functions are. Stores of several types can share a
-// kv.Store, each with keys of its own.
+// kv.Store, each with keys of its own. With the context of a transaction's function, Get, List and All
+// join the transaction, and writes are refused; see [kv.Store.Transact].
 type Store[T any] struct {
 	// KV holds the encoded values. Use it to delete keys, to run transactions, to commit the result
 	// of [Store.Op], and to read or watch entries for [Store.Decode].
@@ -24,11 +25,17 @@ type Store[T any] struct {
 	// Marshal and Unmarshal convert between a value and an entry's Value.
 	Marshal   func(T) ([]byte, error)
 	Unmarshal func([]byte, *T) error
+
+	keepsMembers bool // see members.go
 }
 
 // JSONStore returns a Store that uses package encoding/json. It does no I/O.
+//
+// If T is a struct without JSON methods of its own, or a pointer to one, [Store.Modify] and a [Store.PutIn] after a read
+// keep the stored object's top-level members that match no field of T. So an old build does not erase the fields of
+// a new one. [Store.Put] and [Store.Update] replace the whole value.
 func JSONStore[T any](store *kv.Store) Store[T] {
-	return Store[T]{KV: store, Marshal: marshalJSON[T], Unmarshal: unmarshalJSON[T]}
+	return Store[T]{KV: store, Marshal: marshalJSON[T], Unmarshal: unmarshalJSON[T], keepsMembers: isPlainStruct[T]()}
 }
 
 // An Entry is a [kv.Entry] with its value decoded.
@@ -53,13 +60,19 @@ func (s Store[T]) check() error {
 
 // Op returns the [kv.Put] that sets a key to v, for [Store.Modify] and [kv.Store.Commit]. Add a
 // condition or a TTL with its methods. The outcome of an error is Refused, and a commit of the Op
-// that comes with it returns that error.
+// that comes with it returns that error. In a transaction that has read the key, it keeps the members that
+// [JSONStore] describes.
 func (s Store[T]) Op(key string, v T) (kv.Op, error) {
 	value, err := s.encode(v)
 	if err != nil {
 		return failed(err)
 	}
-	return kv.Put(key, value), nil
+
+	put := kv.Put(key, value)
+	if s.keepsMembers {
+		put = kv.Internals().Merging(put, s.keepUnknownMembers)
+	}
+	return put, nil
 }
 
 func (s Store[T]) encode(v T) ([]byte, error) {
@@ -105,6 +118,16 @@ func (s Store[T]) Get(ctx context.Context, key string) (Entry[T], error) {
 	return s.Decode(e)
 }
 
+// decodeAll decodes entries. It returns the first error with all of them.
+func (s Store[T]) decodeAll(encoded []kv.Entry) (entries []Entry[T], first error) {
+	for _, e := range encoded {
+		entry, err := s.Decode(e)
+		entries = append(entries, entry)
+		first = cmp.Or(first, err)
+	}
+	return entries, first
+}
+
 // A Page is a [kv.Page] with its values decoded.
 type Page[T any] struct {
 	Entries  []Entry[T]
@@ -118,19 +141,17 @@ func (s Store[T]) List(ctx context.Context, prefix string, cfg kv.ListConfig) (P
 	if err := s.check(); err != nil {
 		return Page[T]{}, err
 	}
-	encoded, err := s.KV.List(ctx, prefix, cfg)
+	return s.decodePage(s.KV.List(ctx, prefix, cfg))
+}
+
+// decodePage decodes the results of a listing.
+func (s Store[T]) decodePage(encoded kv.Page, err error) (Page[T], error) {
 	if err != nil {
 		return Page[T]{}, err
 	}
 
-	page := Page[T]{Next: encoded.Next, Revision: encoded.Revision}
-	var first error
-	for _, e := range encoded.Entries {
-		entry, err := s.Decode(e)
-		page.Entries = append(page.Entries, entry)
-		first = cmp.Or(first, err)
-	}
-	return page, first
+	entries, err := s.decodeAll(encoded.Entries)
+	return Page[T]{Entries: entries, Next: encoded.Next, Revision: encoded.Revision}, err
 }
 
 // All iterates over the keys that begin with prefix, as [kv.Store.All] does. An entry that cannot be

@@ -72,6 +72,7 @@ var sections = []struct {
 		StoreUnavailable,
 		StoreCongested,
 		ExpiryLate,
+		TransactionRepeating,
 		MachineStopped,
 		SnapshotUnreadable,
 	}},

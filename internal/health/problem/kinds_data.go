@@ -180,6 +180,14 @@ var (
 		Advice: "If many keys have expired at once, wait. Otherwise, write fewer keys with a TTL, " +
 			"or fix the cause shown in another problem, such as a full disk or nodes that are down.",
 	}
+	TransactionRepeating = &Kind{
+		Code:      "transaction_repeating",
+		OfClients: true,
+		Title:     "A transaction of {topic} on node {node} keeps running its function again",
+		Advice: "The key in the detail changes before the function ends. Move slow work, such as a call to another service, " +
+			"out of the function. Change a busy number with `kv.Add` and without reading it, and read with `kv.Outside` what the " +
+			"commit does not depend on. The problem ends ten minutes after the last such conflict.",
+	}
 	MachineStopped = &Kind{
 		Code:      "machine_stopped",
 		OfClients: true,

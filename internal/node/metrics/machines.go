@@ -31,10 +31,18 @@ var Machines = Table[[]status.Machine]{
 	}), "topic"),
 }
 
-// StoreCommits covers a node's commits to key-value stores. Its snapshot is the number that returned early.
-var StoreCommits = Table[uint64]{
+// StoreCommitCounts is the snapshot of StoreCommits.
+type StoreCommitCounts struct {
+	ReturnedEarly uint64
+	Repeats       uint64
+}
+
+// StoreCommits covers a node's commits to key-value stores.
+var StoreCommits = Table[StoreCommitCounts]{
 	Counter("kv_commits_returned_early_total", "Commits to key-value stores that returned before their records were known to be in their topics.",
-		func(n uint64) uint64 { return n }),
+		func(c StoreCommitCounts) uint64 { return c.ReturnedEarly }),
+	Counter("kv_transaction_repeats_total", "Times that a transaction of a key-value store ran its function again, after a conflict.",
+		func(c StoreCommitCounts) uint64 { return c.Repeats }),
 }
 
 func perMachine[N number](value func(status.Machine) N) func([]status.Machine, Emit) {

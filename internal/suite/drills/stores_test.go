@@ -32,7 +32,35 @@ var storeDrills = []drill{{
 		f.FillDisk(0)
 		return f.Node(0), func() { f.FreeDisk(0) }
 	},
+}, {
+	code:    "transaction_repeating",
+	subject: stele.ProblemSubject{Node: "node-0", Topic: "_stele.kv.keys"},
+	detail:  `"balance"`,
+	lingers: 10 * time.Minute,
+	cause:   slowTransaction,
 }}
+
+// slowTransaction calls another service within a transaction, during which its key changes.
+func slowTransaction(t *testing.T) (*stele.Node, func()) {
+	f := feature.Start(t, 1)
+	store, err := kv.Open(f.Ctx, f.Node(0), "keys", kv.Config{})
+	require.NoError(t, err)
+
+	callService := func() {
+		time.Sleep(600 * time.Millisecond)
+		f.OK(store.Commit(f.Ctx, kv.Add("balance", 1)))
+	}
+	_, err = store.Modify(f.Within(5*time.Second), "balance", func(kv.Entry) (kv.Op, error) {
+		callService()
+		return kv.Delete("balance"), nil
+	})
+	require.Error(t, err)
+
+	return f.Node(0), func() {
+		callService()
+		f.OK(store.Modify(f.Ctx, "balance", func(kv.Entry) (kv.Op, error) { return kv.Delete("balance"), nil }))
+	}
+}
 
 // slowTables holds up the tables of a node's stores, and writes until a call fails.
 func slowTables(t *testing.T) (*stele.Node, func()) {

@@ -53,6 +53,9 @@ func RangeOf(q Request, page Response, last string) (_ Range, ok bool) {
 // Count returns the number of keys in r.
 func (r Range) Count() int { return r.count }
 
+// Contains reports whether a key would be in r.
+func (r Range) Contains(key string) bool { return r.contains(key) }
+
 // Op returns the condition that r is unchanged. If it fails, the commit's claim joins the line of the given key.
 func (r Range) Op(line string) Op {
 	return Op{Action: ActionCheckRange, Key: line, Value: r.encode()}

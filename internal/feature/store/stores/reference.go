@@ -10,6 +10,7 @@ import (
 
 	"github.com/stelelog/stele/internal/engine/lineage"
 	calls "github.com/stelelog/stele/internal/engine/request"
+	"github.com/stelelog/stele/internal/health/problem"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
@@ -54,6 +55,16 @@ func (r *Reference) Go(f func()) bool { return r.handle.Load().service.host.Go(f
 
 // NoteReturnedEarly counts a commit that returns before its records are known to be in their topics.
 func (r *Reference) NoteReturnedEarly() { r.handle.Load().service.returnedEarly.Add(1) }
+
+// NoteRepeat counts a further run of a transaction's function.
+func (r *Reference) NoteRepeat() { r.handle.Load().service.repeats.Add(1) }
+
+// NoteProblem lists a problem of the store on this node, until ten minutes after the last call.
+func (r *Reference) NoteProblem(kind *problem.Kind, detail string) {
+	h := r.handle.Load()
+	problems := h.service.env.Problems
+	problems.Note(kind, problem.Subject{Node: problems.Node(), Topic: h.Topic()}, detail)
+}
 
 // WarnOnce logs a warning about the store, unless this node has already logged message for it.
 // message must be a constant.

@@ -61,6 +61,7 @@ type Service struct {
 	compacting chan struct{} // see rsm.Config
 
 	returnedEarly atomic.Uint64
+	repeats       atomic.Uint64
 
 	mu      sync.Mutex
 	handles map[storage.Incarnation]*Handle
@@ -90,6 +91,9 @@ func NewService(m *topic.Manager, cfg Config) *Service {
 	host.Go(s.run)
 	return s
 }
+
+// Repeats returns how often this node's transactions have run their functions again.
+func (s *Service) Repeats() uint64 { return s.repeats.Load() }
 
 // ReturnedEarly returns how many of this node's commits have returned before their records were known to be in their topics.
 func (s *Service) ReturnedEarly() uint64 { return s.returnedEarly.Load() }
