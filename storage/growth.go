@@ -39,6 +39,8 @@ type growth struct {
 	// fits is the size of a journal file that the disk has space for, or 0 before the first poll.
 	fits atomic.Int64
 	low  atomic.Bool // Space.Low
+	// replayLimit is how much a journal file may gain while the disk is full, in bytes; see needsRotation.
+	replayLimit atomic.Int64
 }
 
 // setLeft records how many bytes the store can still write.

@@ -67,6 +67,8 @@ type journal struct {
 		average int64        // moving average of the round size
 		synced  syncedEnd
 
+		firstRound int64 // bytes of the round that began the current generation
+
 		omitted   int64 // bytes that the current generation refers to instead of holding them
 		allocated int64 // end of the disk space that was requested for them
 	}
@@ -205,6 +207,7 @@ func (j *journal) begin(generation uint64, prev position, states []ReplicaState,
 		}
 		return err
 	}
+	w.firstRound = w.at.offset + w.omitted
 
 	if old == nil {
 		return nil
@@ -339,10 +342,15 @@ func (j *journal) growFile(start, end int64) error {
 }
 
 // needsRotation reports whether the current journal file has reached its target size.
+//
+// Open copies all that no checkpoint covers, which can be two files, and on a full disk that must fit in the reserve.
+// The first round does not count there, because each rotation would write the entries that it carries again.
 func (j *journal) needsRotation() bool {
 	j.writing.Lock()
 	defer j.writing.Unlock()
-	return j.writing.at.offset+j.writing.omitted >= j.fileSize()
+
+	size := j.writing.at.offset + j.writing.omitted
+	return size >= j.fileSize() || (j.growth.low.Load() && size-j.writing.firstRound >= j.growth.replayLimit.Load())
 }
 
 // noteSwitched records the logs that the synced frames replaced or removed.

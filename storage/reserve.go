@@ -191,6 +191,7 @@ func (r *reserve) poll() (Space, error) {
 	s.Low = r.mu.low
 
 	r.growth.setLeft(s.Left())
+	r.growth.replayLimit.Store(r.backed(r.size) / 8)
 	r.growth.low.Store(s.Low)
 	r.growth.cramped.Store(s.Low && r.grows && r.mu.reached < ballastPieces)
 	return s, nil
@@ -379,6 +380,33 @@ func (r *reserve) checkRoom(size int64) error {
 		return fmt.Errorf("%d bytes are left and %d are reserved: %w", left, r.size, syscall.ENOSPC)
 	}
 	return nil
+}
+
+// backed implements Store.BackedReserve.
+func (r *reserve) backed(reserve int64) int64 {
+	if backed := r.growth.backed.Load(); backed > 0 {
+		return min(backed, reserve)
+	}
+	return reserve
+}
+
+// spares implements filewatch.Disk.Spares. It keeps 5/16 of the reserve. That is less than the 3/8 at which leaders
+// refuse removals, so the files that those cause have room too, and more than the 9/32 that a new leader needs.
+func (r *reserve) spares(bytes int64) bool {
+	if r.size == 0 {
+		return true
+	}
+
+	needed := bytes + r.backed(r.size)/16*5
+	free, err := r.free()
+	if err != nil || free >= needed { // the write itself shows whether an unmeasured disk has space
+		return true
+	}
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.findLocked()
+	return free+r.ballastLocked() >= needed
 }
 
 // isNoSpace reports whether err means that the disk is full or a quota is exceeded.

@@ -240,6 +240,7 @@ func Open(cfg Config) (*Store, error) {
 			FS:        watchedFS{reclaim, watch},
 			Leftovers: &logs.leftovers,
 			Lost:      check.result,
+			Spares:    spare.spares,
 		},
 	}
 
@@ -294,10 +295,7 @@ func (s *Store) Space() (Space, error) {
 // program fills the disk. That is all of it, except with GrowBallast, where it is at most twice
 // the ballast built up so far. Releasing ballast does not lower it. It does not block.
 func (s *Store) BackedReserve(reserve int64) int64 {
-	if backed := s.reserve.growth.backed.Load(); backed > 0 {
-		return min(backed, reserve)
-	}
-	return reserve
+	return s.reserve.backed(reserve)
 }
 
 // Replicas returns the states that Open recovered, sorted by replica. The store then drops them

@@ -53,6 +53,9 @@ type Disk struct {
 	Leftovers *leftover.Set
 	// Lost returns an error once the store has found its directory deleted or replaced. It does not block.
 	Lost func() error
+	// Spares reports whether a file that can wait may grow by that many bytes, which must leave the node enough of its
+	// reserve to run and to restart. It measures the disk.
+	Spares func(bytes int64) bool
 }
 
 // A Slot identifies an operation until it ends.

@@ -69,20 +69,22 @@ type engine struct {
 // openEngine opens or creates a database. A memtable starts at 256 KiB and grows only when it
 // fills up; a busy database has two or three.
 func (m *Memory) openEngine(fs storage.FS, dir string, logger *zap.Logger, memtable int64) (*engine, error) {
+	lifetime, end := context.WithCancel(context.Background())
 	e := &engine{
-		fs:  fs,
-		dir: dir,
+		fs:       fs,
+		dir:      dir,
+		lifetime: lifetime,
+		end:      end,
 		guard: pebbledb.NewGuard(pebbledb.Config{
 			Name:      "store",
 			What:      "the database of the stores",
-			FS:        tableFS{fs},
+			FS:        tableFS{fs, func(bytes int) error { return m.awaitSpace(lifetime, bytes) }},
 			ErrClosed: errClosed,
 			Leftovers: m.Leftovers,
 			Logger:    logger.With(zap.String("dir", dir)),
 			Corrupt:   func(path string, cause error) error { return Damaged("%s: %s", path, cause.Error()) },
 		}),
 	}
-	e.lifetime, e.end = context.WithCancel(context.Background())
 	e.roomAt.Store(-1)
 
 	opts := &pebble.Options{

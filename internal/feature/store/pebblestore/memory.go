@@ -27,8 +27,10 @@ const minMemtable = 256 << 10
 // if the store is idle. Closing idle ones would cost a dozen syncs for each call that finds its
 // store closed.
 type Memory struct {
-	// Leftovers retries the failed removals of tables. It may be nil, and must be set before the first use.
-	Leftovers *leftover.Set
+	// These fields may be nil, and must be set before the first use.
+	Leftovers *leftover.Set          // retries the failed removals of tables
+	Spares    func(bytes int64) bool // reports whether the disk has space for a write to a table
+	Closing   <-chan struct{}        // is closed when the node closes
 
 	budget  int64
 	stores  atomic.Int64 // that are open

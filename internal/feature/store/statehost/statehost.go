@@ -29,6 +29,8 @@ type Config struct {
 	SegmentBytes int64
 	// Leftovers retries failed removals of files. It may be nil.
 	Leftovers *leftover.Set
+	// Spares reports whether the disk can spare that many bytes for the local copies. It may be nil.
+	Spares func(bytes int64) bool
 }
 
 // A Service runs the stores of a node. It is safe for concurrent use, and ends with its
@@ -39,6 +41,8 @@ type Service struct{ stores *stores.Service }
 func NewService(m *topic.Manager, cfg Config) *Service {
 	memory := pebblestore.NewMemory(cfg.MemoryBytes)
 	memory.Leftovers = cfg.Leftovers
+	memory.Spares = cfg.Spares
+	memory.Closing = m.Internals().Env().Life.Done()
 	kinds := []stores.Kind{kvstate.Kind(memory), leasestate.Kind(), schedulestate.Kind(memory), postponed.Kind(memory)}
 	if host := m.Internals(); cfg.FS != nil && host.Env().ErasureStep > 0 {
 		host.Go(func() { memory.Erase(host.Env(), cfg.FS, cfg.Dir) })
