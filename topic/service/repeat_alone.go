@@ -19,7 +19,7 @@ const leaseTime = 30 * time.Second
 
 // workAlone works the queue while this node holds the job's lease. With a lease for each run, the other nodes
 // would take the waiting jobs only to return them, and out of order.
-func (r *repeater) workAlone(ctx context.Context, q *stele.Queue) error {
+func (r *repeater) workAlone(ctx context.Context, q *stele.Queue, run jobHandler) error {
 	leases, err := r.openLeases(ctx)
 	if err != nil {
 		return err
@@ -29,7 +29,7 @@ func (r *repeater) workAlone(ctx context.Context, q *stele.Queue) error {
 		if err != nil {
 			return err
 		}
-		err = r.workWhile(ctx, held, q)
+		err = r.workWhile(ctx, held, q, run)
 
 		closing, cancel := clock.CancelAfter(context.WithoutCancel(ctx), closeTime)
 		_ = held.Release(closing) // otherwise it expires
@@ -42,7 +42,7 @@ func (r *repeater) workAlone(ctx context.Context, q *stele.Queue) error {
 }
 
 // workWhile works the queue until ctx or the lease ends, and returns when no handler runs.
-func (r *repeater) workWhile(ctx context.Context, held *lease.Lease, q *stele.Queue) error {
+func (r *repeater) workWhile(ctx context.Context, held *lease.Lease, q *stele.Queue, run jobHandler) error {
 	running := make(chan struct{}, 1) // full during a run; the queue leaves behind one that ignores its timeout
 	defer func() { running <- struct{}{} }()
 	ctx, cancel := during(ctx, held)
@@ -57,7 +57,7 @@ func (r *repeater) workWhile(ctx context.Context, held *lease.Lease, q *stele.Qu
 		ctx, cancel := during(ctx, held) // no drain for a lease that is lost
 		defer cancel()
 		defer r.reportIfHung(ctx)()
-		return r.run(ctx, m)
+		return run(ctx, m)
 	})
 }
 

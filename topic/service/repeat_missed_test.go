@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/feature/schedule/recurring"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/schedule"
@@ -131,5 +132,55 @@ func TestAnItemBesideTheJobsDoesNotCatchUp(t *testing.T) {
 		restartLater(f, 3*day+time.Hour)
 		runJob(f, "@daily", RepeatConfig{})
 		require.Len(f, f.Read("own"), 1)
+	})
+}
+
+func TestAReplacedRuleCatchesUpOnOneOccurrence(t *testing.T) {
+	for name, pause := range map[string]func(*feature.Fixture){
+		"the service starts with the node": func(f *feature.Fixture) { restartLater(f, day+time.Hour) },
+		"the scheduler has caught up first": func(f *feature.Fixture) {
+			restartLater(f, day+time.Hour)
+			f.Until("the old rule has caught up", func() bool { return len(f.Read("recurring.report")) >= recurring.MaxMissed })
+		},
+		"only the service was off": func(*feature.Fixture) { time.Sleep(3 * time.Minute) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			feature.Run(t, 1, func(f *feature.Fixture) {
+				runJob(f, "@every 1m", RepeatConfig{})
+
+				pause(f)
+				require.Len(f, runJob(f, "@daily", RepeatConfig{}), 1)
+			})
+		})
+	}
+}
+
+func TestTheRuleThatHasReplacedAnotherCatchesUp(t *testing.T) {
+	feature.Run(t, 1, func(f *feature.Fixture) {
+		runJob(f, "@yearly", RepeatConfig{})
+		require.Empty(f, runJob(f, "@daily", RepeatConfig{}))
+
+		restartLater(f, 3*day+time.Hour)
+		require.Equal(f, nights(1, 2, 3), runJob(f, "@daily", RepeatConfig{}))
+	})
+}
+
+func TestAReplacedRuleKeepsItsRetriesAndRedrives(t *testing.T) {
+	feature.Run(t, 1, func(f *feature.Fixture) {
+		runJob(f, "@daily", RepeatConfig{})
+		restartLater(f, 4*day+time.Hour)
+		f.Until("four nights wait", func() bool { return len(f.Read("recurring.report")) == 4 })
+
+		// The run of the first night has failed, and that of the second was given up and redriven.
+		q, err := f.Current().OpenQueue(f.Ctx, "recurring.report", "report")
+		require.NoError(f, err)
+		begun, err := q.Receive(f.Ctx, 2)
+		require.NoError(f, err)
+		require.NoError(f, q.Nack(f.Ctx, 0, begun[0]))
+		require.NoError(f, q.Reject(f.Ctx, begun[1]))
+		f.Until("the dead letter arrives", func() bool { return len(f.Read("recurring-failed")) == 1 })
+		f.OK(q.Redrive(f.Ctx))
+
+		require.ElementsMatch(f, nights(1, 2, 4), runJob(f, "@yearly", RepeatConfig{}))
 	})
 }

@@ -14,13 +14,14 @@ import (
 // of a nightly job and days of an hourly one, and is a short burst for one that is due every second.
 const MaxMissed = 100
 
-// catchUpHeader is on the record of a job's item if the scheduler should deliver its missed occurrences. Only
-// the proposer of an occurrence reads it, and releases up to 0.13.0 ignore it. Its value is text:
+// catchUpHeader is on the record of a job's item if the scheduler should deliver its missed occurrences. The
+// proposer of an occurrence and the job's workers read it, and releases up to 0.13.0 ignore it. Its value is text:
 //
 //	INCARNATION SINCE
 //
 // INCARNATION is that of the scheduler's topic, and SINCE is in Unix ms. A restored scheduler has a new
 // incarnation, so the header is void there until the job is declared again, with a SINCE after the restore.
+// A declaration of another rule also sets SINCE to its own time.
 const catchUpHeader = "stele-catch-up"
 
 // CatchUp returns the record of an item whose missed occurrences a scheduler delivers, unless the first of them
