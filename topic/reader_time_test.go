@@ -2,6 +2,7 @@ package topic_test
 
 import (
 	"fmt"
+	"math"
 	"sort"
 	"sync/atomic"
 	"testing"
@@ -123,6 +124,8 @@ func TestReadersBeginAtATime(t *testing.T) {
 			}
 			require.Zero(t, begun(n, time.Unix(0, 0)))
 			require.Equal(t, end, begun(n, time.Now().Add(time.Hour)))
+			require.Equal(t, end, begun(n, time.Unix(math.MaxInt64, 0)), "its milliseconds overflow")
+			require.Zero(t, begun(n, time.Unix(-1e16, 0)))
 		}
 		r, err := outside.Topics.NewReader(t.Context(), where, topic.FromTime(all[100].stamp))
 		require.NoError(t, err)

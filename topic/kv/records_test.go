@@ -69,6 +69,14 @@ func TestACommitAppliesAllOfItsOpsOrNone(t *testing.T) {
 	})
 }
 
+func TestATimerWhoseDelayHasPassedIsDueWithItsCommit(t *testing.T) {
+	runService(t, 1, func(s *service) {
+		s.OK(s.store.Commit(s.Ctx, kv.Put("a", nil), timer("late", -time.Second), timer("later", time.Hour)))
+
+		s.Equal("late", s.Text("jobs"))
+	})
+}
+
 func TestARefusedRecordWritesNoKey(t *testing.T) {
 	runService(t, 1, func(s *service) {
 		s.Create("small", stele.TopicConfig{Partitions: 1, MaxRecordBytes: 1024})
@@ -81,7 +89,7 @@ func TestARefusedRecordWritesNoKey(t *testing.T) {
 		var large *stele.TooLargeError
 		s.ErrorAs(commit(produce("small", strings.Repeat("x", 2000))), &large)
 		s.Equal(2, large.Record, "the index of the op")
-		s.ErrorContains(commit(timer("x", -time.Second)), "ops[2].After")
+		s.ErrorContains(commit(timer("x", schedule.MaxDelay+1)), "ops[2].After")
 
 		for _, op := range []kv.Op{
 			produce("events", "x").If(0),

@@ -123,8 +123,8 @@ func (it *Item) check(list string, i int, now time.Time) error {
 	switch {
 	case len(it.ID) > MaxIDSize:
 		return invalid("ID", fmt.Sprint(len(it.ID), " bytes"), fmt.Sprint("at most ", MaxIDSize, " bytes"))
-	case it.After < 0 || it.After > MaxDelay:
-		return invalid("After", it.After.String(), "0 to 3,660 days")
+	case it.After > MaxDelay:
+		return invalid("After", it.After.String(), "at most 3,660 days")
 	case it.Repeat != "" && it.ID == "":
 		return invalid("ID", "empty", "a name, since Repeat is set")
 	case it.Repeat != "" && (it.After != 0 || !it.At.IsZero()):
@@ -132,7 +132,7 @@ func (it *Item) check(list string, i int, now time.Time) error {
 	case it.At.IsZero():
 	case it.After != 0:
 		return invalid("After", it.After.String(), "0 if At is set")
-	case it.At.Unix() < 0 || it.At.After(now.Add(MaxDelay)):
+	case it.At.Unix() < 0 || it.At.Unix() > now.Add(MaxDelay).Unix(): // Time.After would overflow near math.MaxInt64 seconds
 		return invalid("At", it.At.UTC().Format(time.RFC3339), "a time from 1970 to 3,660 days ahead")
 	}
 	return nil
@@ -153,7 +153,7 @@ func (it *Item) stored(t *metastore.Topic) schedulestate.Item {
 		Topic:  schedulestate.Topic{Incarnation: t.Incarnation, Partitions: uint32(len(t.Partitions))},
 		Record: it.Record,
 		At:     uint64(max(it.At.Add(roundUp).UnixMilli(), 0)),
-		Delay:  uint64((it.After + roundUp).Milliseconds()),
+		Delay:  uint64((max(it.After, 0) + roundUp).Milliseconds()),
 		Repeat: it.Repeat,
 	}
 }

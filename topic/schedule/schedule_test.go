@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"sync"
 	"testing"
@@ -159,7 +160,10 @@ func TestBadInputChangesNothing(t *testing.T) {
 		s := f.open(f.Node(0), "s")
 		add := func(it schedule.Item) error { return s.Add(f.ctx, schedule.Item{Topic: "out"}, it) }
 		for _, it := range []schedule.Item{
-			{Topic: "out", After: -1}, {Topic: "out", After: schedule.MaxDelay + 1}, {Topic: "out", After: 1, At: time.Now()},
+			{Topic: "out", After: schedule.MaxDelay + 1}, {Topic: "out", After: 1, At: time.Now()},
+			{Topic: "out", After: -1, At: time.Now()}, {Topic: "out", ID: "a", After: -1, Repeat: "@daily"},
+			{Topic: "out", At: time.Unix(math.MaxInt64, 0)}, {Topic: "out", At: time.Unix(math.MinInt64, 0)},
+			{Topic: "out", At: time.Unix(1<<62, 0)}, {Topic: "out", At: time.UnixMilli(math.MaxInt64)},
 			{Topic: "out", At: time.Unix(-1, 0)}, {Topic: "out", At: time.Now().Add(schedule.MaxDelay + time.Hour)},
 			{Topic: "out", ID: string(make([]byte, schedule.MaxIDSize+1))}, {Topic: s.Topic()},
 		} {
@@ -177,6 +181,21 @@ func TestBadInputChangesNothing(t *testing.T) {
 		require.ErrorAs(f, err, new(*stele.InvalidError))
 		require.Zero(f, f.await(s, drained))
 		require.NoError(f, s.Add(f.ctx, schedule.Item{Topic: "out", After: schedule.MaxDelay}))
+		require.NoError(f, s.Add(f.ctx, schedule.Item{Topic: "out", At: time.Now().Add(schedule.MaxDelay - time.Second)}))
+	})
+}
+
+func TestADelayThatHasPassedIsDueAtOnce(t *testing.T) {
+	withCluster(t, 1, func(f fixture) {
+		f.create("out", stele.TopicConfig{Partitions: 1})
+		s := f.open(f.Node(0), "s")
+
+		for _, after := range []time.Duration{-1, -time.Hour, time.Until(time.Time{}), time.Hour} {
+			require.NoError(f, s.Add(f.ctx, schedule.Item{Topic: "out", After: after}))
+		}
+
+		status := f.await(s, func(s schedule.Status) bool { return s.Delivered >= 3 })
+		require.Equal(f, schedule.Status{Waiting: 1, Delivered: 3}, status)
 	})
 }
 

@@ -188,6 +188,12 @@ func (p *Partition) StampAt(at storage.Offset) (stamp int64, next storage.Offset
 
 // StampOf returns the earliest append time that is not before t, in Unix ms.
 func StampOf(t time.Time) int64 {
+	// The milliseconds of a time that stands for "never", such as time.Unix(math.MaxInt64, 0), would wrap around.
+	const maxSeconds = 1 << 52
+	if seconds := t.Unix(); seconds > maxSeconds || seconds < -maxSeconds {
+		return min(max(seconds, -maxSeconds), maxSeconds) * 1000
+	}
+
 	ms := t.UnixMilli()
 	if t.After(time.UnixMilli(ms)) {
 		ms++
