@@ -264,7 +264,7 @@ func (s *server) buildJobPage(v jobView, onDisk, preview bool) (page jobPage, er
 		}
 
 		if job.Error == "" && e.Attempts > 0 {
-			job.Error = s.lastErrors.get(s.failedJob(v.id, e.Offset))
+			job.Error = s.lastErrors.get(s.failedJob(v.id, e.Offset)).text
 		}
 		if e.Due != 0 {
 			job.Until = v.origin.Add(duration(max(e.Due, v.now)))
