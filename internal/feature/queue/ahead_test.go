@@ -129,7 +129,7 @@ func TestAJobThatCrashesItsWorkersDeadLettersNoOther(t *testing.T) {
 		config := stele.QueueConfig{DeadLetter: "dead", MaxAttempts: 2, Visibility: time.Second}
 		withNode(t, stele.TopicConfig{}, config, func(f *fixture, c *topictest.Cluster) {
 			f.produce(0, numbered(0, secondOfPair+1)...)
-			for _, leases := range []int64{2, 1} { // the retry runs singly
+			for _, leases := range []int64{2, 1, 1} { // retries run singly, and the last attempt is repeated once
 				client, _ := f.onClient(c)
 				crashed := make(chan struct{})
 				client.work(1, func(ctx context.Context, m stele.QueueMessage) error {

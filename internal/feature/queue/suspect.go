@@ -9,8 +9,8 @@ import (
 )
 
 // A suspect is a job whose previous lease has lapsed, so that it may have killed its process. Suspects run like
-// other jobs until their last attempt, which runs apart from all other suspects on the node, whatever their queue.
-// The crash then dead-letters only the job that causes it. See lapse.go in package queuestate.
+// other jobs, but a last attempt after two lapses runs apart from all other suspects on the node, whatever their
+// queue. The crash then dead-letters only the job that causes it. See lapse.go in package queuestate.
 
 // suspectDelay is the least time for which a suspect that cannot run yet is returned. The most is twice that.
 const suspectDelay = time.Second

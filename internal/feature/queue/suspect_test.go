@@ -40,7 +40,7 @@ func (f *fixture) runProcess(c *topictest.Cluster, workers int, handle func(_ co
 }
 
 func TestAJobThatCrashesItsProcessIsDeadLetteredAlone(t *testing.T) {
-	for _, attempts := range []int{2, 5} {
+	for _, attempts := range []int{2, 3, 5} {
 		t.Run(fmt.Sprint(attempts, " attempts"), func(t *testing.T) {
 			cfg := stele.QueueConfig{DeadLetter: "dead", MaxAttempts: attempts, Visibility: 3 * time.Second}
 			withNode(t, stele.TopicConfig{Partitions: 4}, cfg, func(f *fixture, c *topictest.Cluster) {
@@ -66,8 +66,39 @@ func TestAJobThatCrashesItsProcessIsDeadLetteredAlone(t *testing.T) {
 				require.Equal(f, "9", string(letters[0].Value))
 				require.Contains(f, letters[0].Error, "crashes its process")
 				require.Equal(f, attempts, letters[0].Attempts)
-				require.Equal(f, attempts, crashes)
+				require.Equal(f, max(attempts, 3), crashes, "it runs alone after two crashes")
 			})
+		})
+	}
+}
+
+func TestOneCrashDoesNotSlowLastAttempts(t *testing.T) {
+	for _, attempts := range []int{2, 3} {
+		cfg := stele.QueueConfig{DeadLetter: "dead", MaxAttempts: attempts, Visibility: 3 * time.Second}
+		withNode(t, stele.TopicConfig{}, cfg, func(f *fixture, c *topictest.Cluster) {
+			f.produce(0, numbered(0, 32)...)
+			for range attempts - 2 {
+				require.NoError(f, f.q.Nack(f.ctx, 0, f.receive(32)...))
+			}
+
+			f.runProcess(c, 32, func(ctx context.Context, _ stele.QueueMessage, crash func()) error {
+				testcluster.SleepIn(ctx, 300*time.Millisecond)
+				crash()
+				<-ctx.Done()
+				return ctx.Err()
+			})
+			virtual.Sleep(5 * time.Second)
+
+			began := time.Now()
+			f.runProcess(c, 32, func(_ context.Context, m stele.QueueMessage, _ func()) error {
+				time.Sleep(2 * time.Second) // its lease is extended
+				if m.Offset == 0 {
+					return errors.New("an ordinary failure, which gets no further attempt")
+				}
+				return nil
+			})
+			require.Less(f, time.Since(began), 3*time.Second)
+			require.Equal(f, stele.QueueStatus{Acked: 31, DeadLettered: 1}, f.counts())
 		})
 	}
 }
