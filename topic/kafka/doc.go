@@ -107,7 +107,7 @@
 // Snappy, and other clients get gzip. That conversion costs CPU time.
 //
 // A fetch passes over redriven records, unless the topic is or was compacted. If it finds nothing else, it
-// gets a commit marker at their last offset. Up to version 10 of Fetch, it instead gets a batch that spans them, with a
+// gets a commit marker at their last offset. Up to version 10 of Fetch, it instead gets batches that span them, each with a
 // null record before the requested offset, which clients drop. If the partition ends there, the listener moves the
 // offset of each group that has read all other records to that end.
 //

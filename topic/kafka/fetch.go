@@ -22,7 +22,7 @@ const (
 	maxReads = 16
 	// framing estimates the bytes of a response for a partition, besides its records.
 	framing = 64
-	// lastPaddedFetch is the newest version of Fetch that the Reader of kafka-go sends. See batchWriter.gap.
+	// lastPaddedFetch is the newest version of Fetch that the Reader of kafka-go sends. See batchWriter.pad.
 	lastPaddedFetch = 10
 )
 

@@ -22,8 +22,8 @@ import (
 // room bytes. If force is set, the first batch is appended whatever its size. full
 // reports that records were left out. A batch that is sent compressed is not divided.
 //
-// Redriven records may be passed over. If there are no others, it appends a batch that
-// takes the client past them.
+// Redriven records may be passed over. If there are no others, it appends batches that
+// take the client past them.
 func (c *converter) toKafka(
 	out, batches []byte,
 	from storage.Offset,
@@ -90,7 +90,11 @@ func (c *converter) toKafka(
 	c.gapEnd = 0
 	if !found && gapEnd > from {
 		c.gapEnd = gapEnd
-		w.gap(from, gapEnd, as.padsGaps)
+		if as.padsGaps && from > 0 {
+			w.pad(from, gapEnd, limit)
+		} else {
+			w.marker(gapEnd)
+		}
 		if len(w.out) > limit && !force {
 			return w.out[:len(out)], true, nil
 		}
@@ -157,24 +161,40 @@ func (w *batchWriter) append(offset storage.Offset, r *topic.Record, limit int, 
 	return true
 }
 
-// gap adds a batch that gives the client no record, and tells it to continue at end. No batch may be open.
+// marker adds a commit marker, which gives the client no record, and tells it to continue at end. No batch may be open.
 //
-// That is a commit marker, which clients pass over. An empty batch, as compaction leaves, would not do: kafkajs ignores it,
-// and the Reader of kafka-go goes back to offset 1. If padded is set, the batch instead has a null record before the client's
-// offset, and extends to end. Clients drop such records, because Kafka sends whole batches.
-func (w *batchWriter) gap(from, end storage.Offset, padded bool) {
-	record := topic.Record{Timestamp: time.UnixMilli(noTimestamp)}
-
-	if padded && from > 0 {
-		w.append(from-1, &record, 0, true)
-		w.last = min(end-1, w.base+math.MaxInt32)
-	} else {
-		record.Key = []byte{0, 0, 0, 1} // version 0, commit
-		record.Value = make([]byte, 6)  // version 0, coordinator epoch 0
-		w.append(end-1, &record, 0, true)
-		w.out[w.start+offAttributes+1] |= attrTransactional | attrControl
+// An empty batch, as compaction leaves, would not do: kafkajs ignores it, and the Reader of kafka-go goes back to offset 1.
+func (w *batchWriter) marker(end storage.Offset) {
+	record := topic.Record{
+		Timestamp: time.UnixMilli(noTimestamp),
+		Key:       []byte{0, 0, 0, 1}, // version 0, commit
+		Value:     make([]byte, 6),    // version 0, coordinator epoch 0
 	}
+	w.append(end-1, &record, 0, true)
+	w.out[w.start+offAttributes+1] |= attrTransactional | attrControl
 	w.close()
+}
+
+// paddingSize is the size in bytes of a batch with one null record.
+const paddingSize = batchHeader + 7
+
+// pad is marker for a client at the offset from that may take a marker for a record. It adds batches with a null record
+// before that offset. Clients drop such records, because Kafka sends whole batches.
+//
+// Most clients continue after the last batch, which extends to end. Sarama instead advances by one offset for each
+// batch, so there is one for each offset, as long as they fit below limit.
+func (w *batchWriter) pad(from, end storage.Offset, limit int) {
+	record := topic.Record{Timestamp: time.UnixMilli(noTimestamp)}
+	end = min(end, from+math.MaxInt32)
+
+	for last := from; last < end; last++ {
+		if len(w.out)+2*paddingSize > limit { // no other batch fits after this one
+			last = end - 1
+		}
+		w.append(from-1, &record, 0, true)
+		w.last = last
+		w.close()
+	}
 }
 
 // close fills in the header of the open batch, if there is one.

@@ -90,20 +90,50 @@ func TestTheFormOfAGapDependsOnTheVersion(t *testing.T) {
 	run(t, 1, func(t *testing.T, f *fixture) {
 		f.serve(Config{}, 0)
 		q := f.QueueWithLetters("t")
-		f.Write("t", 0, feature.Words("a b")...)
-		f.Redrive(q, 2)
+		f.Write("t", 0, feature.Words("a")...)
+		f.Redrive(q, 1)
 
 		for version, isMarker := range map[int16]bool{lastPaddedFetch: false, lastPaddedFetch + 1: true} {
-			req := fetchRequest("t", 2)
+			req := fetchRequest("t", 1)
 			req.Version = version
 
 			var b kmsg.RecordBatch
 			require.NoError(t, b.ReadFrom(fetched(f.dial(0).do(req))[0].RecordBatches))
 			require.EqualValues(t, 1, b.NumRecords, "some clients ignore an empty batch")
 			require.Equal(t, isMarker, b.Attributes&attrControl != 0, version)
-			require.EqualValues(t, 3, b.FirstOffset+int64(b.LastOffsetDelta))
+			require.EqualValues(t, 1, b.FirstOffset+int64(b.LastOffsetDelta))
 		}
 	})
+}
+
+// Sarama ignores a batch's last offset, and advances by one for each batch that has no record for it.
+func TestAPaddedGapHasABatchForEachOffsetThatFits(t *testing.T) {
+	const from, end = 1, 101
+	var b batch.Builder
+	b.Reset(time.UnixMilli(1))
+	for range end {
+		b.Append(&stele.Record{Headers: []stele.Header{{Key: "stele-redrive"}}})
+	}
+	native := b.Build(batch.Info{})
+
+	for room, want := range map[int]int{1 << 20: end - from, 700: 10, 1: 1} {
+		out, _, err := new(converter).toKafka(nil, native, from, room, true, presentation{skipsRedriven: true, padsGaps: true})
+		require.NoError(t, err)
+
+		var lasts []int64
+		for rest := out; len(rest) > 0; rest = rest[offLeaderEpoch+be.Uint32(rest[offLength:]):] {
+			var padding kmsg.RecordBatch
+			require.NoError(t, padding.ReadFrom(rest))
+			require.EqualValues(t, from-1, padding.FirstOffset, "the client must drop the record")
+			lasts = append(lasts, padding.FirstOffset+int64(padding.LastOffsetDelta))
+		}
+
+		require.Len(t, lasts, want, room)
+		require.EqualValues(t, end-1, lasts[want-1], "the other clients pass the whole gap")
+		for i, last := range lasts[:want-1] {
+			require.EqualValues(t, from+i, last, "a client that both counts batches and reads their offsets must not overshoot")
+		}
+	}
 }
 
 // The first record does not fit, but the redriven one after it is read too, because a compressed batch is not divided.

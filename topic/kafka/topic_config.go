@@ -399,7 +399,7 @@ type presentation struct {
 	appendTimes   bool // in place of the timestamps
 	codec         int  // for the batches that are stored compressed
 	skipsRedriven bool // as the topic's native groups do
-	padsGaps      bool // the client may take a commit marker for a record; see batchWriter.gap
+	padsGaps      bool // the client may take a commit marker for a record; see batchWriter.pad
 }
 
 // presentationOf chooses gzip, which every client reads at every version of Fetch, unless the client
