@@ -109,3 +109,48 @@ func TestALeaderWithStaleMetadataReleasesNothingEarly(t *testing.T) {
 		f.arrives(appended.Add(30*time.Second), nil, []string{"a"})
 	})
 }
+
+// unapplied returns the details of the problems settings_unapplied, once they have had the time to be listed.
+func (f *fixture) unapplied() (details []string) {
+	f.Allow(2 * time.Minute)
+	f.ctx = f.Ctx
+	time.Sleep(61 * time.Second)
+	all, err := f.node.Problems(f.ctx)
+	require.NoError(f, err)
+
+	for _, p := range all {
+		if p.Code == "settings_unapplied" {
+			details = append(details, p.Detail)
+		}
+	}
+	return details
+}
+
+func TestAShorterDelayThatIsNotAppliedIsAProblemUntilItEnds(t *testing.T) {
+	for name, end := range map[string]func(*fixture){
+		"SetDelay": func(f *fixture) { require.NoError(f, f.node.SetDelay(f.ctx, "parent", "child", time.Minute)) },
+		"Detach":   func(f *fixture) { require.NoError(f, f.node.Detach(f.ctx, "parent", "child")) },
+		"Attach":   func(f *fixture) { f.attach("child", time.Hour) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, 1, stele.TopicConfig{}, func(f *fixture, _ *topictest.Cluster) {
+				f.attach("child", time.Hour)
+				f.attach("child", time.Minute)
+				details := f.unapplied()
+				require.Len(f, details, 1)
+				require.Contains(f, details[0], "`stele delay -topic parent -child child -delay 1m0s`")
+
+				end(f)
+				require.Empty(f, f.unapplied())
+			})
+		})
+	}
+}
+
+func TestADelayThatIsAppliedIsNoProblem(t *testing.T) {
+	withCluster(t, 1, stele.TopicConfig{}, func(f *fixture, _ *topictest.Cluster) {
+		f.attach("child", time.Minute)
+		f.attach("child", time.Hour+time.Microsecond)
+		require.Empty(f, f.unapplied())
+	})
+}

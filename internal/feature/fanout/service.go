@@ -10,7 +10,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"go.uber.org/zap"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/stelelog/stele/internal/engine/admit"
@@ -37,7 +36,8 @@ type Service struct {
 	host   ext.Host
 	env    ext.Env
 
-	encoders sync.Pool // of *encoder
+	encoders  sync.Pool // of *encoder
+	unapplied unappliedDelays
 
 	servers      sync.Map // set of the running *server
 	copied, lost atomic.Uint64
@@ -50,6 +50,7 @@ type Service struct {
 func NewService(topics *topic.Manager, bufferBytes int) *Service {
 	host := topics.Internals()
 	s := &Service{topics: topics, host: host, env: host.Env()}
+	s.unapplied.env = &s.env
 	s.env.Sender.SetBudget(bufferBytes)
 	s.encoders.New = func() any { return new(encoder) }
 	host.Serve(ext.Fanout, s.newServer)
@@ -73,10 +74,7 @@ func (s *Service) Attach(ctx context.Context, parent, child string, cfg Config) 
 		return err
 	}
 
-	if _, all := s.env.Meta.Attachments(ids[1]); len(all) == 1 && all[0].Delay-cfg.Delay >= time.Millisecond {
-		s.env.Logger.Warn("a child topic keeps a longer delay than the program asks for; to shorten it, call SetDelay or run `stele delay`",
-			zap.String("topic", parent), zap.String("child", child), zap.Duration("delay", all[0].Delay), zap.Duration("asked", cfg.Delay))
-	}
+	s.unapplied.declare(ids[1], declaredDelay{parent: parent, child: child, delay: cfg.Delay})
 	return nil
 }
 

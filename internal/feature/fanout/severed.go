@@ -37,13 +37,18 @@ type linkWatch struct {
 	reviewed time.Time                                    // monotonic
 }
 
+// watchLinks keeps the problems of attachments up to date.
 func (s *Service) watchLinks() {
 	w := linkWatch{
 		env:      &s.env,
 		attached: map[storage.Incarnation]metastore.Attachment{},
 		severed:  map[lineage.ID]severed{},
 	}
-	clock.Loop(s.env.Life, s.env.Meta.CaughtUp(), w.pass)
+	clock.Loop(s.env.Life, s.env.Meta.CaughtUp(), func() clock.Wake {
+		next := w.pass()
+		s.unapplied.review()
+		return next
+	})
 }
 
 func (w *linkWatch) pass() clock.Wake {

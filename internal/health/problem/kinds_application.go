@@ -89,7 +89,7 @@ var (
 		After:     time.Minute,
 		OfClients: true,
 		Title:     "The program on node {node} declares settings for {topic} that it is not allowed to apply",
-		Advice: "Make the change shown in the detail with `stele configure`, `resize` or `queue configure`, " +
+		Advice: "Make the change shown in the detail with `stele configure`, `resize`, `delay` or `queue configure`, " +
 			"or correct the settings in the program.",
 	}
 	DeclarationReplaced = &Kind{
