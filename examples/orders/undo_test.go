@@ -79,7 +79,7 @@ func TestUndo(t *testing.T) {
 	require.Contains(t, s.stele("delete", "-topic", "emails", "-dry-run"), "affects: its queue sender")
 	undos := []func(){
 		s.mistake("delete -topic orders -grace 0"),
-		s.mistake("delete -topic emails -grace 0"),
+		s.mistake("delete -topic emails -grace 0 -drop-jobs"),
 		s.mistake("delete -topic _stele.kv.orders -grace 0"),
 	}
 	require.NotContains(t, s.stele("topics"), "orders")

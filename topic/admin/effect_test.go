@@ -132,7 +132,7 @@ func TestEffectCountsTheRecordsThatGo(t *testing.T) {
 				time.Sleep(10 * time.Second)
 
 				preview := h.dryRun("PATCH /topics/t/settings?" + c.change)
-				done := get[api.WithEffect](h, "PATCH /topics/t/settings?"+c.change).Effect
+				done := get[api.WithEffect](h, "PATCH /topics/t/settings?drop-jobs=true&"+c.change).Effect
 				require.Equal(h, preview.Counts, done.Counts)
 				time.Sleep(30 * time.Second)
 

@@ -82,7 +82,7 @@ func removeJob(name string, deleteQueue bool) func(*testing.T) (*stele.Node, fun
 // follow does what the commands of an advice do, with their arguments and in their order.
 func follow(t *testing.T, node *stele.Node, advice string) {
 	cancel := regexp.MustCompile(`^stele schedule cancel -store (\S+) -id (\S+)$`)
-	deleteQueue := regexp.MustCompile(`^stele queue delete -topic (\S+) -name (\S+)$`)
+	deleteQueue := regexp.MustCompile(`^stele queue delete -topic (\S+) -name (\S+) -drop-jobs$`)
 	for _, command := range regexp.MustCompile("`(.*?)`").FindAllStringSubmatch(advice, -1) {
 		if args := deleteQueue.FindStringSubmatch(command[1]); args != nil {
 			require.NoError(t, node.DeleteQueue(t.Context(), args[1], args[2]))

@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"net/url"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -18,6 +19,7 @@ import (
 	"github.com/stelelog/stele/internal/command/cmdline"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/admin/internal/client"
+	"github.com/stelelog/stele/topic/admin/internal/server"
 )
 
 // confirmVariable makes commands ask before they delete, skip or reset.
@@ -30,6 +32,13 @@ var errDryRun = cmdline.Exit(cmdline.ExitOK, "dry run")
 func (f *flags) destructive() {
 	f.Bool("dry-run", false, "show the effect, and change nothing")
 	f.Bool("yes", false, "skip the confirmation that is required when "+confirmVariable+" is set")
+}
+
+// dropJobs defines -drop-jobs for a command that is written by hand. After parsing, the returned function gives a query with it.
+func (f *flags) dropJobs() func() url.Values {
+	only := *operation("deleteTopic")
+	only.Params = slices.DeleteFunc(only.Params, func(p server.Param) bool { return p.Name != "drop-jobs" })
+	return f.params(&only)
 }
 
 // isTrue reports whether a boolean flag exists and is set.

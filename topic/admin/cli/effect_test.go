@@ -181,14 +181,14 @@ func TestDeletingAQueueOrItsLetters(t *testing.T) {
 	require.Contains(t, o.out("queue configure -topic hooks -name send -delete-finished -dry-run"), "records deleted: 895\n")
 
 	for from, want := range map[string]string{"start": "skipped: 0\n  finished jobs delivered again: 895\n", "end": "skipped: 5\n  finished jobs delivered again: 0\n"} {
-		e = o.effect("queue replay -topic hooks -name send -from " + from)
+		e = o.effect("queue replay -topic hooks -name send -drop-jobs -from " + from)
 		o.says(e, want)
 		o.undo(e)
 		require.EqualValues(t, 5, o.queue("hooks", "send").Depth)
 	}
 
 	o.out("queue pause -topic hooks -name send")
-	e = o.effect("queue delete -topic hooks -name send")
+	e = o.effect("queue delete -topic hooks -name send -drop-jobs")
 	o.says(e, "unfinished jobs dropped: 5\n", "stored records that a new queue delivers: 900\n", "dead letters left in failed: 2\n")
 	o.undo(e)
 	after := o.queue("hooks", "send")
@@ -290,6 +290,7 @@ func TestTheAdviceForARemovedJobRunsAsPrinted(t *testing.T) {
 	o := newOperator(t)
 	o.out("create -topic mail.recurring.old -partitions 1")
 	o.out("queue create -topic mail.recurring.old -name old")
+	o.produce("mail.recurring.old", 0, 1)
 	scheduler, err := schedule.Open(t.Context(), o.node, "mail.recurring", schedule.Config{})
 	require.NoError(t, err)
 	for _, kind := range []*problem.Kind{problem.RecurringJobsWaiting, problem.RecurringJobOrphaned} {
@@ -301,5 +302,22 @@ func TestTheAdviceForARemovedJobRunsAsPrinted(t *testing.T) {
 		}
 		require.NotContains(t, o.out("recurring list"), "mail:old")
 		o.fails("queue describe -topic mail.recurring.old -name old", "old")
+	}
+}
+
+func TestEveryCommandThatDropsJobsTakesTheFlag(t *testing.T) {
+	t.Parallel()
+	o := newOperator(t)
+	o.out("create -topic t")
+	o.out("configure -topic t -keep-bytes 2GB -drop-jobs")
+	o.out("retain -topic t -keep-bytes 1GB -drop-jobs")
+
+	for _, command := range []string{"queue replay -topic t -name q -from end", "queue delete -topic t -name q", "delete -topic t"} {
+		_, err := o.node.EnsureQueue(t.Context(), "t", "q", stele.QueueConfig{Start: stele.FromEnd()})
+		require.NoError(t, err)
+		o.produce("t", 0, 3)
+
+		o.fails(command, "it would drop 3 unfinished jobs")
+		o.says(o.effect(command+" -drop-jobs"), ": 3\n")
 	}
 }

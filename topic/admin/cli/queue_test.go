@@ -35,7 +35,7 @@ func TestQueue(t *testing.T) {
 		status, text := l.do(t, "POST", "/topics/tasks/queues/"+path, "")
 		require.Equal(t, want, status, "%s: %s", path, text)
 	}
-	queue("replay -from end")
+	queue("replay -from end -drop-jobs")
 	require.Empty(t, queue("receive -wait 10ms"))
 	queue("delete")
 }

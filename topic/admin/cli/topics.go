@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"math"
 	"net/http"
-	"net/url"
 	"slices"
 
 	"github.com/stelelog/stele"
@@ -76,6 +75,7 @@ one. Records beyond the new limits are permanently deleted within seconds.
 func runRetain(ctx context.Context, args []string, io console) error {
 	f := newFlags("retain", retainAbout, io)
 	keep := keepFlags(f)
+	query := f.dropJobs()
 	f.destructive()
 
 	return f.askTopic(args, func(c *client.Client, topic string) error {
@@ -91,7 +91,7 @@ func runRetain(ctx context.Context, args []string, io console) error {
 		}
 
 		var t changedTopic
-		if err := f.change(ctx, c, http.MethodPut, client.TopicPath(topic, "/retention"), nil, limits, &t); err != nil {
+		if err := f.change(ctx, c, http.MethodPut, client.TopicPath(topic, "/retention"), query(), limits, &t); err != nil {
 			return err
 		}
 		return f.show(t, "%s keeps %s\n", t.Name, t.KeepRequest)
@@ -109,10 +109,11 @@ func runDelete(ctx context.Context, args []string, io console) error {
 	grace := f.Duration("grace", 0,
 		"`duration` for which the topic can be undeleted, such as 7d; 0 deletes it permanently. "+
 			"The default is the node's -delete-grace, or else the longest of the members")
+	query := f.dropJobs()
 	f.destructive()
 
 	return f.askTopic(args, func(c *client.Client, topic string) error {
-		q := url.Values{}
+		q := query()
 		if f.given("grace") {
 			q.Set("grace", grace.String())
 		}

@@ -40,6 +40,9 @@ type Count struct {
 	What    string `json:"what"` // such as "records deleted"
 	N       int64  `json:"n"`
 	AtLeast bool   `json:"at_least,omitempty"` // not all were counted
+
+	// DropsJobs is set if the things are unfinished jobs. The operation then needs the parameter drop-jobs.
+	DropsJobs bool `json:"drops_jobs,omitempty"`
 }
 
 // Amount formats the number.
@@ -72,6 +75,15 @@ func (e Effect) WithoutPrivate() Effect {
 
 // Count adds a count.
 func (e *Effect) Count(what string, n int64) { e.Counts = append(e.Counts, Count{What: what, N: n}) }
+
+// CountJobs adds a count of the unfinished jobs that the operation drops.
+func (e *Effect) CountJobs(c Count) {
+	c.DropsJobs = c.N > 0 || c.AtLeast
+	e.Counts = append(e.Counts, c)
+	if c.DropsJobs {
+		e.Note("dropping unfinished jobs needs -drop-jobs")
+	}
+}
 
 // Affects adds a dependent.
 func (e *Effect) Affects(format string, args ...any) {

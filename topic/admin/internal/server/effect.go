@@ -23,7 +23,8 @@ import (
 // the operation would do now. From it follow a dry run, the question that the command and console
 // ask, and the effect in the result and the audit log. See detachEffect for an example.
 //
-// An error of find fails a dry run, but never the operation, which may be what repairs the cause.
+// An error of find fails a dry run, but not the operation, which may be what repairs the cause. Only an
+// operation with a jobGuard then needs drop-jobs.
 func (t typed[In, Out]) effect(find func(*Server, context.Context, In) (api.Effect, error)) typed[In, Out] {
 	t.o.find = func(s *Server, ctx context.Context, in any) (api.Effect, error) {
 		return find(s, ctx, *in.(*In))
@@ -132,18 +133,31 @@ func (o *Op) DryRun() *Op {
 // effectWait bounds the time for which finding its effect delays an operation.
 const effectWait = 3 * time.Second
 
-// effectBefore returns the effect of an operation that is about to begin. It leaves the operation
-// most of its timeout.
-func (s *Server) effectBefore(ctx context.Context, o *Op, in any, timeout time.Duration) *api.Effect {
-	ctx, cancel := context.WithTimeout(ctx, min(effectWait, timeout/3))
+// effectBefore returns the effect of an operation that is about to begin, and an error if the operation must not
+// begin because of the jobs that it would drop. Unless those are still unknown, it leaves the operation most of its timeout.
+func (s *Server) effectBefore(ctx context.Context, o *Op, in any, timeout time.Duration) (*api.Effect, error) {
+	brief, cancel := context.WithTimeout(ctx, min(effectWait, timeout/3))
 	defer cancel()
-	e, err := o.find(s, ctx, in)
+	e, err := o.find(s, brief, in)
+
+	// An election that outlasts the first attempt must not let the operation pass unchecked.
+	guard, ok := in.(guarded)
+	keepsJobs := ok && !guard.mayDropJobs()
+	if keepsJobs && err != nil && outcomeOf(err) != stele.OutcomeRefused {
+		if e, err = o.find(s, ctx, in); err != nil && outcomeOf(err) != stele.OutcomeRefused {
+			text := fmt.Sprintf("nothing was changed: %v; -drop-jobs goes on without looking for unfinished jobs", err)
+			return nil, refusal{&requestError{http.StatusServiceUnavailable, stele.OutcomeRetry, text}, err}
+		}
+	}
+
 	if err != nil {
 		e = api.Effect{Summary: "not known (" + classOf(err).code + ")"} // the error's text may quote a key
 	}
-
 	e = abridged(e) // it goes into the audit log
-	return &e
+	if keepsJobs {
+		return &e, checkJobs(&e)
+	}
+	return &e, nil
 }
 
 // withEffectField returns the fields of an audit entry, with the effect if there is one.
@@ -187,7 +201,7 @@ func withEffect(v any, e *api.Effect) any {
 	return json.RawMessage(text.Bytes())
 }
 
-// A refusal is the error of a dry run whose operation would be refused.
+// A refusal is a requestError with a reason that gives it its code.
 type refusal struct {
 	*requestError
 	reason error

@@ -14,6 +14,14 @@ import (
 
 const noteGroupActive = "it is refused while the group has members"
 
+// What an operation that delivers records again says in its help, and in its effect.
+const (
+	handleAgain  = "give Store.Once a new step name, or use a new store"
+	aboutHandled = "\nA handler that uses a key-value store's Once, Worker or Consumer skips all that it has handled. " +
+		"To handle records again, " + handleAgain + "."
+	noteHandled = "a store's Once, Worker and Consumer skip all that they have handled; to handle records again, " + handleAgain
+)
+
 func (s *Server) seekEffect(ctx context.Context, in resetIn) (api.Effect, error) {
 	g, err := s.node.DescribeGroup(ctx, in.Group)
 	if err != nil {
@@ -67,6 +75,7 @@ func (s *Server) moveEffect(ctx context.Context, in resetIn, g stele.GroupInfo, 
 
 	offsets, err := s.locate(ctx, in.Topic, starts)
 	if err != nil {
+		e.Note(noteHandled)
 		return withoutCounts(e, err)
 	}
 	var skipped, repeated stele.Offset
@@ -79,6 +88,11 @@ func (s *Server) moveEffect(ctx context.Context, in resetIn, g stele.GroupInfo, 
 		e.Count("records skipped", int64(skipped))
 		e.Count("records consumed again", int64(repeated))
 		e.Harmless = skipped+repeated == 0
+	}
+
+	// A store also remembers a group that was deleted, and so has no offsets.
+	if repeated > 0 || len(old) == 0 {
+		e.Note(noteHandled)
 	}
 	return e, nil
 }

@@ -79,6 +79,7 @@ var errorClasses = []errorClass{
 	{"topic_exists", is(stele.ErrTopicExists)},
 	{"decommission_blocked", as[*stele.BlockedError]},
 	{"promotion_blocked", as[*stele.NoVoteError]},
+	{"unfinished_jobs", is(errUnfinishedJobs)},
 	{"reclaim_blocked", func(err error) bool { return as[*stele.ReclaimError](err) || withStatus(409)(err) }},
 	{"restore_incomplete", as[*stele.RestoreError]},
 	{"topic_soft_deleted", as[*stele.TopicRetiredError]},

@@ -364,7 +364,7 @@ func (s *Server) perform(
 
 	var effect *api.Effect
 	if o.HasEffect() { // logged first, so that the old values survive a crash
-		effect = s.effectBefore(ctx, o, in, timeout)
+		effect, err = s.effectBefore(ctx, o, in, timeout)
 	}
 	if o.Access > Describe && !o.unaudited {
 		fields = append(fields, zap.String("target", o.target(values, body)), zap.Uint64("request", s.requests.Add(1)))
@@ -374,7 +374,10 @@ func (s *Server) perform(
 		}()
 	}
 
-	if err = do(ctx, in, effect); errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, stele.ErrPartitionLost) {
+	if err == nil {
+		err = do(ctx, in, effect)
+	}
+	if errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, stele.ErrPartitionLost) {
 		err = noted(err, leaderless(s.node.Status(), values.Get("topic")))
 	}
 

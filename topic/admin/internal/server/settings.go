@@ -55,6 +55,7 @@ func (s *Server) topicSettings(ctx context.Context, in topicRef) (api.TopicSetti
 type configureTopicIn struct {
 	topicRef
 	topicSettings
+	jobGuard
 }
 
 func (s *Server) configureTopic(ctx context.Context, in configureTopicIn) (api.TopicSettings, error) {

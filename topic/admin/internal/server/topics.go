@@ -138,7 +138,12 @@ func limitsOf(r api.RetainRequest) (limits topicSettings, _ error) {
 	return limits, nil
 }
 
-func (s *Server) setRetention(ctx context.Context, in topicWith[api.RetainRequest]) (api.TopicAnswer, error) {
+type retainIn struct {
+	topicWith[api.RetainRequest]
+	jobGuard
+}
+
+func (s *Server) setRetention(ctx context.Context, in retainIn) (api.TopicAnswer, error) {
 	limits, err := limitsOf(in.Body)
 	if err != nil {
 		return api.TopicAnswer{}, err
@@ -165,6 +170,7 @@ func (s *Server) compactTopic(ctx context.Context, in topicRef) (none, error) {
 type deleteTopicIn struct {
 	topicRef
 	Grace *time.Duration `param:"grace" help:"<duration> for which it can be undeleted, such as 7d (default: the node's setting, or else the members')"`
+	jobGuard
 }
 
 func (s *Server) deleteTopic(ctx context.Context, in deleteTopicIn) (none, error) {
