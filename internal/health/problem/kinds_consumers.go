@@ -82,11 +82,11 @@ var (
 		After: 5 * time.Minute,
 		Title: "No worker takes the jobs of queue {queue} of {topic}",
 		Advice: "Start a worker. If the queue is no longer used, stop the code that adds its jobs, " +
-			"and run `stele queue delete -topic {topic} -name {queue}`.",
+			"and run `stele queue delete -topic {topic} -name {queue} -drop-jobs`.",
 	}
 	RecurringJobsWaiting = JobsWaiting.variant("For a recurring job",
 		"Start a worker. If the job was removed from the code, run `stele schedule cancel -store {scheduler} -id {queue}`, "+
-			"and then `stele queue delete -topic {topic} -name {queue}`.")
+			"and then `stele queue delete -topic {topic} -name {queue} -drop-jobs`.")
 	JobsFailing = &Kind{
 		Code:     "jobs_failing",
 		Critical: true,
@@ -105,7 +105,9 @@ var (
 		Advice: "Dead letters are jobs that were rejected or ran out of attempts. " +
 			"See why with `stele queue dead-letters -topic {topic} -name {queue}`. " +
 			"Then send them back to the queue with `stele queue redrive -topic {topic} -name {queue}`, " +
-			"or drop them with `stele queue discard`.",
+			"or drop them with `stele queue discard`. " +
+			"A letter still waits after a worker or consumer of the dead-letter topic has finished it, " +
+			"so such a handler must call `DiscardLetter` on the queue {queue}, with the letter's offset.",
 	}
 	DeadLettersLeft = DeadLettersWaiting.variant("If the dead letters are in the queue's former dead-letter topic",
 		"Switch the queue to its former dead-letter topic, as shown in the detail. "+

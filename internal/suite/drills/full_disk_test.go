@@ -33,6 +33,7 @@ func TestTheAdviceEndsAFullDisk(t *testing.T) {
 		{"a size limit", fillWithRecords, "configure", 0},
 		{"an age limit", fillWithRecords, "configure", 1},
 		{"a deletion", fillWithRecords, "delete", 0},
+		{"finished jobs", fillWithFinishedJobs, "configure", 0},
 		{"a deleted topic", fillWithDeletedTopic, "delete", 0},
 		{"a store", fillWithKeys, "kv delete", 0},
 	} {
@@ -49,6 +50,59 @@ func TestTheAdviceEndsAFullDisk(t *testing.T) {
 				f.Write("small", 0, feature.Words("a")...)
 				require.NotContains(t, runCommand(t, node, "health").stdout, "disk_full")
 			})
+		})
+	}
+}
+
+func TestTheAdviceForABacklogKeepsItsJobs(t *testing.T) {
+	longtest.SkipSlow(t)
+	startShell(t)
+
+	virtual.Test(t, func(t *testing.T) {
+		f := startWithSmallDisk(t)
+		q := fillWithJobs(f)
+		node := f.Current()
+		before, err := q.Status(f.Ctx)
+		require.NoError(t, err)
+
+		health := runCommand(t, node, "health").stdout
+		require.Contains(t, health, "unfinished")
+		require.NotRegexp(t, "-keep-bytes|stele delete", health)
+
+		mustRun(t, node, printed(t, node, "disk_full", "queue describe")...)
+		mustRun(t, node, strings.Replace(printed(t, node, "disk_full", "configure")[0], "AGE", "1s", 1))
+		f.Allow(2 * time.Minute)
+		virtual.Sleep(30 * time.Second)
+		after, err := q.Status(f.Ctx)
+		require.NoError(t, err)
+		require.Equal(t, before.Depth, after.Depth)
+
+		finishJobs(f, q)
+		f.Until("the disk has space", func() bool { return !node.Status().Disk.Full })
+	})
+}
+
+func TestTheAdviceOffersNoSizeLimitForRecordsThatAreStillNeeded(t *testing.T) {
+	longtest.SkipSlow(t)
+	startShell(t)
+
+	for _, compact := range []bool{false, true} {
+		virtual.Test(t, func(t *testing.T) {
+			f := startWithSmallDisk(t)
+			f.Create("t", stele.TopicConfig{Partitions: 2, Compact: compact})
+			if !compact {
+				f.Create("child", stele.TopicConfig{Partitions: 2})
+				require.NoError(t, f.Current().Attach(f.Ctx, "t", "child", stele.AttachConfig{Delay: time.Hour}))
+			}
+			fillTopic(f)
+
+			health := runCommand(t, f.Current(), "health").stdout
+			require.NotRegexp(t, "-keep-bytes|stele delete", health)
+			if compact {
+				require.Contains(t, health, "tombstones")
+			} else {
+				mustRun(t, f.Current(), printed(t, f.Current(), "disk_full", "attachments")...)
+			}
 		})
 	}
 }
@@ -82,12 +136,38 @@ func fillWith(f *feature.Fixture, write func(i int, value []byte) error) {
 
 func fillWithRecords(f *feature.Fixture) {
 	f.Create("t", stele.TopicConfig{Partitions: 2})
+	fillTopic(f)
+}
+
+func fillTopic(f *feature.Fixture) {
 	p, err := f.Current().NewProducer(stele.ProducerConfig{})
 	require.NoError(f, err)
 	fillWith(f, func(i int, value []byte) error {
-		return feature.ErrOf(p.ProduceTo(f.Within(3*time.Second), "t", uint32(i%2), stele.Record{Value: value}))
+		return feature.ErrOf(p.ProduceTo(f.Within(3*time.Second), "t", uint32(i%2), stele.Record{Key: fmt.Append(nil, i), Value: value}))
 	})
 }
+
+func fillWithJobs(f *feature.Fixture) *stele.Queue {
+	f.Create("t", stele.TopicConfig{Partitions: 2})
+	q, err := f.Current().CreateQueue(f.Ctx, "t", "q", stele.QueueConfig{})
+	require.NoError(f, err)
+	fillTopic(f)
+	return q
+}
+
+func finishJobs(f *feature.Fixture, q *stele.Queue) {
+	status, err := q.Status(f.Ctx)
+	require.NoError(f, err)
+
+	for left := int(status.Depth); left > 0; {
+		jobs, err := q.Receive(f.Ctx, 100)
+		require.NoError(f, err)
+		require.NoError(f, q.Ack(f.Ctx, jobs...))
+		left -= len(jobs)
+	}
+}
+
+func fillWithFinishedJobs(f *feature.Fixture) { finishJobs(f, fillWithJobs(f)) }
 
 func fillWithDeletedTopic(f *feature.Fixture) {
 	fillWithRecords(f)

@@ -123,3 +123,32 @@ func TestANewLeaderListsDeadLettersWhenItStarts(t *testing.T) {
 		})
 	}
 }
+
+func TestAWorkerOfDeadLettersEndsTheProblemAsTheAdviceSays(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		f, q := startWithDeadLetters(t)
+		f.Allow(10 * time.Minute)
+		runWorkers(t, f.Current(), func(s *service.Service) { s.Work("t", "q", 1, rejectBadJob) })
+		advice := func() string {
+			all, err := f.Current().Problems(f.Ctx)
+			require.NoError(t, err)
+			if i := slices.IndexFunc(all, func(p stele.Problem) bool { return p.Code == "dead_letters_waiting" }); i >= 0 {
+				return all[i].Advice
+			}
+			return ""
+		}
+
+		// A letter that another queue has finished can still be redriven, so it still waits.
+		letters, err := f.Current().CreateQueue(f.Ctx, "dead", "review", stele.QueueConfig{})
+		require.NoError(t, err)
+		finished, err := letters.Receive(f.Ctx, 1)
+		require.NoError(t, err)
+		require.NoError(t, letters.Ack(f.Ctx, finished...))
+		virtual.Sleep(2 * time.Minute)
+		require.Contains(t, advice(), "DiscardLetter")
+
+		require.NoError(t, q.DiscardLetter(f.Ctx, finished[0].Offset))
+		virtual.Until(2*time.Minute, 5*time.Second, func() bool { return advice() == "" })
+		require.Empty(t, advice())
+	})
+}
