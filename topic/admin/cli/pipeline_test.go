@@ -64,3 +64,24 @@ func TestRequireJSON(t *testing.T) {
 	require.ErrorContains(t, validate("y", "{"), "not JSON")
 	require.NoError(t, validate("z", "{"))
 }
+
+func TestTransactDoesNotGuessWhereAKeyEnds(t *testing.T) {
+	t.Parallel()
+	o := newOperator(t)
+	o.out("create -topic t")
+
+	for _, command := range []string{"transact -record t:YQ===v", "accept -record t:YWI==v"} {
+		code, _, errs := o.run(nil, command)
+		require.Equal(t, 2, code, errs)
+		require.Contains(t, errs, `{"topic":`)
+	}
+	for _, record := range []string{`{"topic":"t","name":"k"}`, `{"key":"k"}`, `{"topic":"t"} x`, `{"topic":"t","value":"\udcfc"}`} {
+		code, _, errs := o.run(nil, "transact -record '"+record+"'")
+		require.Equal(t, 2, code, errs)
+	}
+
+	o.out(`transact -wait -record '{"topic":"t","key":"YQ==","value":"v"}' -record '{"topic":"t","key":"k","value":null}' ` +
+		`-record t:k=YQ== -record t==v -record t:k=`)
+	require.Regexp(t, `^{.*"key":"YQ==","value":"v"}\n{.*"key":"k"}\n{.*"key":"k","value":"YQ=="}\n{.*\d,"value":"=v"}\n{.*"key":"k","value":""}\n$`,
+		o.out("consume -topic t -json"))
+}

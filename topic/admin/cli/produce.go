@@ -27,8 +27,9 @@ Produce appends each line of standard input as a record. A line ends with LF or 
 have up to 16 MiB. An empty line is an empty record. A leading byte order mark is dropped, and
 UTF-16 input with such a mark is converted to UTF-8.
 
-With -input json, each line is a record as "{cli} consume -json" prints it, of up to 17 MiB.
-The record keeps its key, value, headers and timestamp, and a missing value is a tombstone.
+With -input json, the input is a stream of records as "{cli} consume -json" prints them. Each
+can have up to 17 MiB, and can span several lines, as in the output of jq. A record keeps its
+key, value, headers and timestamp, and a value that is missing or null is a tombstone.
 Its partition and offset are ignored: the key or -partition selects the partition.
 
 If the topic refuses a blank line, as with a node's -require-json, the command skips the line.
@@ -70,10 +71,12 @@ type producing struct {
 	repeats int64 // lines sent again though they may have been appended
 }
 
-// line is a line and its number, from 1.
+// A line is a line of a request. It stands for the lines of the input from number to last, which count from 1.
+// Those are one line, except with JSON input.
 type line struct {
-	number int64
-	text   []byte
+	number, last int64
+	shared       bool // a later line of a request comes from the same input lines
+	text         []byte
 }
 
 func runProduce(ctx context.Context, args []string, io console) error {
@@ -85,7 +88,7 @@ func runProduce(ctx context.Context, args []string, io console) error {
 	f.StringVar(&p.topic, "topic", "", "`name` of the topic")
 	f.Int64Var(&p.partition, "partition", -1, "`number` of the partition; -1 chooses by key, or any partition for a line without a key")
 	f.StringVar((*string)(&p.input), "input", string(api.InputLines),
-		"`form` of each line: lines for a value, or json for a record as consume -json prints it")
+		"`form` of the input: lines for a value on each line, or json for records as consume -json prints them")
 	f.StringVar(&p.separator, "key-separator", "",
 		"use the text before the first `separator` in each line as the key; \\t means a tab (default: no keys)")
 	f.BoolVar(&p.atLeastOnce, "at-least-once", false, "resend lines whose outcome is unknown, which can create duplicates")
@@ -206,8 +209,9 @@ func (p *producing) readBatch(r *bufio.Reader) (batch []line, err error) {
 		}
 		p.sawKey = p.sawKey || bytes.Contains(text, []byte(p.separator))
 
+		lines := []line{{number: p.lines, last: p.lines, text: text}}
 		if p.input == api.InputJSON {
-			err = p.checkJSON(text, err)
+			lines, err = p.readJSON(r, text, err)
 		} else {
 			err = p.checkLine(text, err)
 		}
@@ -215,11 +219,12 @@ func (p *producing) readBatch(r *bufio.Reader) (batch []line, err error) {
 			return batch, fmt.Errorf("%w; it and what follows was not sent", err)
 		}
 
-		if p.input == api.InputJSON && api.IsBlank(text) {
-			p.done.add(p.lines)
-		} else {
-			batch = append(batch, line{p.lines, text})
-			size += len(text) + 1
+		if len(lines) == 0 { // a blank line
+			p.done.add(line{number: p.lines, last: p.lines})
+		}
+		for _, l := range lines {
+			batch = append(batch, l)
+			size += len(l.text) + 1
 		}
 
 		if ready, _ := r.Peek(r.Buffered()); bytes.IndexByte(ready, '\n') < 0 {
@@ -247,19 +252,37 @@ func (p *producing) checkLine(text []byte, err error) error {
 	return nil
 }
 
-// checkJSON is checkLine for a record as JSON. A node checks it too, but would refuse the whole request.
-func (p *producing) checkJSON(text []byte, err error) error {
+// readJSON returns the records that begin in the last line, and reads on until they end. err is the error of reading
+// that line. A node checks the records too, but would refuse the whole request.
+func (p *producing) readJSON(r *bufio.Reader, text []byte, err error) (records []line, _ error) {
 	if err == nil && len(text) >= api.MaxBody { // the request adds a line feed
 		err = errors.New("it is too long")
 	}
 	if err != nil {
-		return fmt.Errorf("line %d: %w: a line of JSON must have less than %d bytes", p.lines, err, api.MaxBody)
+		return nil, fmt.Errorf("line %d: %w: a line of JSON must have less than %d bytes", p.lines, err, api.MaxBody)
 	}
 
-	if _, err := api.ParseRecord(text); err != nil && !api.IsBlank(text) {
-		return fmt.Errorf("line %d is no record: %w", p.lines, err)
+	first := p.lines
+	next := func() ([]byte, error) {
+		text, err := readLine(r)
+		if err == nil {
+			p.lines++
+		}
+		return text, err
 	}
-	return nil
+	err = api.ReadRecords(text, next, func(_ stele.Record, text []byte) error {
+		records = append(records, line{number: first, text: text})
+		return nil
+	})
+	if err != nil {
+		return nil, fmt.Errorf("line %d is no record: %w", first, err)
+	}
+
+	for i := range records {
+		records[i].last = p.lines
+		records[i].shared = i < len(records)-1
+	}
+	return records, nil
 }
 
 // readLine reads up to a line feed, or the end if there is anything before it.
@@ -287,14 +310,14 @@ func (p *producing) sendInParts(ctx context.Context, batch []line) error {
 	for len(batch) > 0 {
 		n := 1
 		size := len(batch[0].text) + 1
-		for ; n < len(batch) && size+len(batch[n].text)+1 <= p.maxBytes; n++ {
+		for ; n < min(len(batch), batchLines) && size+len(batch[n].text)+1 <= p.maxBytes; n++ {
 			size += len(batch[n].text) + 1
 		}
 
 		before := p.acked + p.repeats
 		switch err := p.sendAll(ctx, batch[:n]); {
 		case err == nil:
-			p.done = lineSet{through: batch[n-1].number}
+			p.done = linesThrough(batch[n-1])
 			batch = batch[n:]
 		// Sending the lines again in smaller requests is safe only if none of them has been acknowledged or repeated.
 		case client.TooLarge(err) && n > 1 && p.acked+p.repeats == before:
@@ -351,11 +374,11 @@ func (p *producing) send(ctx context.Context, batch []line) (rest []line, why, e
 		case r.Err == nil:
 			p.acked++
 			p.bytes += int64(len(batch[i].text))
-			p.done.add(batch[i].number)
+			p.done.add(batch[i])
 			continue
 		case blanks[string(batch[i].text)]:
 			p.skipped++
-			p.done.add(batch[i].number)
+			p.done.add(batch[i])
 			continue
 		case isInvalid(r.Err):
 			whyInvalid = cmp.Or(whyInvalid, r.Err)

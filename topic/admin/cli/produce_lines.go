@@ -12,7 +12,20 @@ type lineSet struct {
 	later   []int64 // in any order; at most those of one request
 }
 
-func (s *lineSet) add(number int64) { s.later = append(s.later, number) }
+// linesThrough returns the input lines that are done once l and all before it are.
+func linesThrough(l line) lineSet {
+	if l.shared {
+		return lineSet{through: l.number - 1}
+	}
+	return lineSet{through: l.last}
+}
+
+// add adds the input lines of l, unless a later record is on them too.
+func (s *lineSet) add(l line) {
+	for number := l.number; number <= l.last && !l.shared; number++ {
+		s.later = append(s.later, number)
+	}
+}
 
 // String names the lines, as in "lines 1 to 5, 7".
 func (s *lineSet) String() string {
@@ -37,6 +50,9 @@ func (s *lineSet) String() string {
 			parts = append(parts, fmt.Sprintf("%d to %d", run.first, run.last))
 		}
 	}
+	if len(spans) == 0 {
+		return "a part of line 1"
+	}
 	if len(spans) == 1 && spans[0].first == spans[0].last {
 		return "line " + parts[0]
 	}
@@ -46,8 +62,9 @@ func (s *lineSet) String() string {
 // describe names lines.
 func describe(lines []line) string {
 	var all lineSet
-	for _, l := range lines {
-		all.add(l.number)
+	for i, l := range lines {
+		l.shared = i+1 < len(lines) && lines[i+1].number == l.number // each input line is named once
+		all.add(l)
 	}
 	return all.String()
 }

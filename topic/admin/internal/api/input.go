@@ -5,10 +5,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
 	"time"
-	"unicode/utf8"
 
 	"github.com/stelelog/stele"
 )
@@ -19,7 +17,7 @@ type Input string
 // The inputs. The zero value means InputLines.
 const (
 	InputLines Input = "lines" // a value, or a key and a value
-	InputJSON  Input = "json"  // a RecordLine; see ParseRecord
+	InputJSON  Input = "json"  // a RecordLine; see ReadRecords
 )
 
 // Check returns an error unless the input is known, and goes with a key separator, which may be empty.
@@ -39,27 +37,75 @@ const byteOrderMark = "\ufeff"
 // IsBlank reports whether a line of JSON input holds nothing, and is ignored.
 func IsBlank(text []byte) bool { return len(bytes.Trim(text, byteOrderMark+" \t\r\n")) == 0 }
 
+// ReadRecords calls each for the records that begin in a line of JSON input, with their JSON as one line. If a record
+// continues after the line, as in the output of jq, it gets further lines from next, up to one that ends between
+// records. Lines have no line feed, and next returns io.EOF after the last. An error of each ends the reading.
+func ReadRecords(line []byte, next func() ([]byte, error), each func(stele.Record, []byte) error) error {
+	if record, err := ParseRecord(line); err == nil { // most input has one record on each line
+		return each(record, line)
+	}
+
+	lines := &lineFeeder{text: slices.Concat(bytes.TrimPrefix(line, []byte(byteOrderMark)), []byte("\n")), next: next}
+	for d := json.NewDecoder(lines); !IsBlank(lines.text[d.InputOffset():]); {
+		var value json.RawMessage
+		if err := d.Decode(&value); err != nil {
+			return fmt.Errorf("%s: %w", wantRecord, err)
+		}
+		record, err := ParseRecord(value)
+		if err != nil {
+			return err
+		}
+
+		var compact bytes.Buffer
+		_ = json.Compact(&compact, value) // it is valid
+		if err := each(record, compact.Bytes()); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// A lineFeeder is a reader that gets another line only when all earlier ones have been read.
+type lineFeeder struct {
+	text []byte // the lines so far
+	read int
+	next func() ([]byte, error)
+}
+
+func (f *lineFeeder) Read(p []byte) (int, error) {
+	if f.read == len(f.text) {
+		line, err := f.next()
+		if err != nil {
+			return 0, err
+		}
+		if len(f.text)+len(line) >= MaxBody {
+			return 0, fmt.Errorf("it does not end within %d bytes", MaxBody)
+		}
+		f.text = append(append(f.text, line...), '\n')
+	}
+
+	n := copy(p, f.text[f.read:])
+	f.read += n
+	return n, nil
+}
+
+const wantRecord = "want a JSON object with key, value, headers or timestamp"
+
 // ParseRecord returns the record of a RecordLine, and ignores its partition and offset. Without a timestamp,
 // the record's is zero.
 //
 // It is strict, because any other JSON would pass for a tombstone, and delete its key.
 func ParseRecord(text []byte) (stele.Record, error) {
-	// The decoder would replace such bytes.
-	if !utf8.Valid(text) {
-		return stele.Record{}, errors.New("it is not UTF-8: put binary data in key64 or value64")
+	if err := checkText(text); err != nil {
+		return stele.Record{}, fmt.Errorf("%w: convert it, or put binary data in key64 or value64", err)
 	}
 
 	var line struct {
 		RecordLine
 		Timestamp *int64 `json:"timestamp"`
 	}
-	d := json.NewDecoder(bytes.NewReader(bytes.TrimPrefix(text, []byte(byteOrderMark))))
-	d.DisallowUnknownFields()
-	if err := d.Decode(&line); err != nil {
-		return stele.Record{}, fmt.Errorf("want a JSON object with key, value, headers or timestamp: %v", err)
-	}
-	if _, err := d.Token(); err != io.EOF {
-		return stele.Record{}, errors.New("unexpected data after the JSON object")
+	if err := decodeChecked(bytes.TrimPrefix(text, []byte(byteOrderMark)), &line); err != nil {
+		return stele.Record{}, fmt.Errorf("%s: %v", wantRecord, err)
 	}
 	if line.isAmbiguous() {
 		return stele.Record{}, errors.New("a key or value is given both as text and in base64")
@@ -67,7 +113,7 @@ func ParseRecord(text []byte) (stele.Record, error) {
 
 	raw := line.Raw()
 	if raw.Key == nil && raw.Value == nil && raw.Headers == nil && line.Timestamp == nil {
-		return stele.Record{}, errors.New("want a JSON object with key, value, headers or timestamp")
+		return stele.Record{}, errors.New(wantRecord)
 	}
 
 	record := stele.Record{

@@ -139,6 +139,8 @@ func (s schemas) of(t reflect.Type) object {
 	switch k := t.Kind(); {
 	case k == reflect.Pointer:
 		return object{"anyOf": []object{s.of(t.Elem()), {"type": "null"}}}
+	case t == reflect.TypeFor[api.TextValue]():
+		return s.of(reflect.TypeFor[*string]())
 	case t == reflect.TypeFor[time.Time]():
 		return object{"type": "string", "format": "date-time"}
 	case k == reflect.String, t.Implements(reflect.TypeFor[encoding.TextMarshaler]()):

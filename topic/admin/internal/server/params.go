@@ -1,12 +1,9 @@
 package server
 
 import (
-	"bytes"
 	"cmp"
 	"encoding"
-	"encoding/json"
 	"fmt"
-	"io"
 	"maps"
 	"math"
 	"net/http"
@@ -194,15 +191,10 @@ func readJSON(w http.ResponseWriter, r *http.Request, v any) error {
 	return decodeJSON(textfile.Decode(body), v)
 }
 
-// decodeJSON decodes one value, and refuses unknown fields.
+// decodeJSON is api.Decode for a body.
 func decodeJSON(text []byte, v any) error {
-	dec := json.NewDecoder(bytes.NewReader(text))
-	dec.DisallowUnknownFields()
-	if err := dec.Decode(v); err != nil {
+	if err := api.Decode(text, v); err != nil {
 		return badRequest("the body: %v", err)
-	}
-	if _, err := dec.Token(); err != io.EOF {
-		return badRequest("the body: unexpected data after the JSON value")
 	}
 	return nil
 }

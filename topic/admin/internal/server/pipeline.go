@@ -16,10 +16,11 @@ type waiter interface{ Wait(context.Context) error }
 
 func pipelineOps() []declaration {
 	return []declaration{
-		unary("transact", "POST /transactions", Change, storing("committed", (*Server).transact), "write to several topics atomically").
+		unary("transact", "POST /transactions", Change, storing("committed", (*Server).transact),
+			"write to several topics atomically\nA null value is a tombstone.").
 			op().needsOnly(toWriteRecords),
 		unary("accept", "POST /ingress", Change, storing("accepted", (*Server).acceptRecords),
-			"store records for one topic on this node, which delivers them later").
+			"store records for one topic on this node, which delivers them later\nA null value is a tombstone.").
 			op().needsOnly(toWriteRecords),
 		unary("flushIngress", "POST /ingress/flush", Change, (*Server).flushIngress,
 			"wait until a node has delivered the records that it accepted").
@@ -63,7 +64,7 @@ func storing(
 }
 
 func recordOfText(r api.TextRecord) stele.Record {
-	return stele.Record{Key: append([]byte(nil), r.Key...), Value: []byte(r.Value)}
+	return stele.Record{Key: append([]byte(nil), r.Key...), Value: r.Value.Bytes()}
 }
 
 func (s *Server) transact(ctx context.Context, records []api.TextRecord) (waiter, error) {

@@ -19,7 +19,7 @@ type produceIn struct {
 	topicRef
 	Partition *uint32 `param:"partition" help:"<number> of the partition (default: by key, and without one any)"`
 	Separator string  `param:"key-separator,empty" help:"what is before the first <separator> of a line is its key"`
-	Input     string  `param:"input" help:"<form> of each line: lines (default) for a value, or json for a record as consume sends it"`
+	Input     string  `param:"input" help:"<form> of each line: lines (default) for a value, or json for a record as consume sends it, which may span lines"`
 	Acks      string  `param:"acks" help:"acknowledgement <level>: quorum (default), leader or none"`
 }
 
