@@ -23,7 +23,7 @@ func TestPutAndDeleteAKey(t *testing.T) {
 	longtest.SkipSlow(t)
 	t.Parallel()
 	o := newOperator(t)
-	o.fails("kv put -store s -key k -value v", "no such topic")
+	o.fails("kv put -store s -key k -value v", "no key-value store s")
 	store, err := kv.Open(t.Context(), o.node, "s", kv.Config{})
 	require.NoError(t, err)
 	get := func(key string) kv.Entry {

@@ -4,9 +4,11 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"iter"
 	"strings"
 	"time"
 
+	"github.com/stelelog/stele/internal/feature/kv/kvstate"
 	"github.com/stelelog/stele/internal/text/quote"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/kv"
@@ -33,7 +35,8 @@ func (s *Server) deleteKeysEffect(ctx context.Context, in deleteKeysIn) (e api.E
 	keys := api.Count{What: "keys deleted"}
 	size := 0
 	var old []kv.Entry
-	for entry, err := range store.All(ctx, in.Prefix) {
+	marks := false
+	for entry, err := range allWithHidden(ctx, store, in.Prefix) {
 		if err != nil && keys.N == 0 {
 			return e, err
 		}
@@ -43,6 +46,7 @@ func (s *Server) deleteKeysEffect(ctx context.Context, in deleteKeysIn) (e api.E
 		}
 
 		keys.N++
+		marks = marks || strings.HasPrefix(entry.Key, kvstate.HandledPrefix)
 		size += len(entry.Key) + len(entry.Value)
 		if keys.N <= maxOldKeys && size <= maxOldBytes {
 			old = append(old, entry)
@@ -52,12 +56,38 @@ func (s *Server) deleteKeysEffect(ctx context.Context, in deleteKeysIn) (e api.E
 	e.Summary = "deletes keys of the store " + in.Store
 	e.Counts = []api.Count{keys}
 	e.Harmless = keys.N == 0
+	if marks {
+		e.Note("the keys under %s mark handled jobs and records, which can then be handled again", kvstate.HandledPrefix)
+	}
 	if keys.AtLeast || int64(len(old)) < keys.N {
 		e.Note("they are too many or too large to show, so only a backup can bring them back")
 		return e, nil
 	}
 	oldEntries(&e, in.Store, old)
 	return e, nil
+}
+
+// libraryKeys begins the keys that the library writes. A listing has all of them only if its prefix begins with it too.
+const libraryKeys = "_stele/"
+
+// allWithHidden is store.All, but yields every key that DeletePrefix removes. The library's keys come first.
+func allWithHidden(ctx context.Context, store *kv.Store, prefix string) iter.Seq2[kv.Entry, error] {
+	if !strings.HasPrefix(libraryKeys, prefix) {
+		return store.All(ctx, prefix)
+	}
+
+	return func(yield func(kv.Entry, error) bool) {
+		for entry, err := range store.All(ctx, libraryKeys) {
+			if !yield(entry, err) {
+				return
+			}
+		}
+		for entry, err := range store.All(ctx, prefix) {
+			if !strings.HasPrefix(entry.Key, libraryKeys) && !yield(entry, err) {
+				return
+			}
+		}
+	}
 }
 
 func (s *Server) breakLeaseEffect(ctx context.Context, in breakIn) (e api.Effect, _ error) {

@@ -4,9 +4,11 @@ import (
 	"cmp"
 	"context"
 	"encoding/base64"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
+	"slices"
 	"strings"
 
 	"github.com/stelelog/stele"
@@ -131,10 +133,22 @@ func openStore[S, C any](
 	in storeRef,
 	open func(context.Context, *stele.Node, string, C) (*S, error),
 ) (*S, error) {
-	if _, err := s.node.DescribeTopic(ctx, reserved.Prefix+kind+"."+in.Store); err != nil {
+	_, err := s.node.DescribeTopic(ctx, reserved.Prefix+kind+"."+in.Store)
+	if errors.Is(err, stele.ErrTopicNotFound) {
+		return nil, noStore(fmt.Sprintf("there is no %s %s", storeWords[kind], in.Store))
+	}
+	if err != nil {
 		return nil, err
 	}
 	return open(ctx, s.node, in.Store, *new(C))
+}
+
+// storeWords has the words for each api.Store.Kind.
+var storeWords = map[string]string{"kv": "key-value store", "lease": "lease set", "schedule": "scheduler"}
+
+// noStore returns the error for a missing store. It has the code of a missing topic, which is what holds a store.
+func noStore(text string) error {
+	return refusal{&requestError{http.StatusNotFound, stele.OutcomeRefused, text}, stele.ErrTopicNotFound}
 }
 
 type prefixIn struct {
@@ -290,14 +304,25 @@ func (in schedulerRef) phrase() string {
 
 func (s *Server) openScheduler(ctx context.Context, in schedulerRef) (*schedule.Scheduler, error) {
 	if !in.KV {
-		return openStore(ctx, s, "schedule", in.storeRef, schedule.Open)
+		scheduler, err := openStore(ctx, s, "schedule", in.storeRef, schedule.Open)
+		return scheduler, s.suggestKind(err, "kv", in.storeRef, "add -kv")
 	}
 
 	store, err := openStore(ctx, s, "kv", in.storeRef, kv.Open)
 	if err != nil {
-		return nil, err
+		return nil, s.suggestKind(err, "schedule", in.storeRef, "omit -kv")
 	}
 	return store.Scheduler(), nil
+}
+
+// suggestKind adds a remedy to the error for a missing store, if a store of another kind has its name. The request
+// cannot just use that store, because its rights were checked for the kind that it named.
+func (s *Server) suggestKind(err error, kind string, in storeRef, remedy string) error {
+	isOther := func(store api.Store) bool { return store.Kind == kind && store.Name == in.Store }
+	if !errors.Is(err, stele.ErrTopicNotFound) || !slices.ContainsFunc(s.stores(), isOther) {
+		return err
+	}
+	return noStore(fmt.Sprintf("%v, but a %s has that name: %s", err, storeWords[kind], remedy))
 }
 
 type scheduledIn struct {
