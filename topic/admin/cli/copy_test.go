@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/feature"
 )
 
 func (o operator) append(topic string, records ...stele.Record) {
@@ -109,7 +110,7 @@ func TestProduceRefusesJSONThatIsNoRecord(t *testing.T) {
 
 	const good = `{"value":"v"}` + "\n"
 	bad := []string{
-		`text`, `null`, `{}`, `{"key":"k","name":"n"}`, `{"key":"k","value":{"a":1}}`, `{"value":"a"} {"value":"b"}`,
+		`text`, `null`, `{}`, `{"key":"k","name":"n"}`, `{"key":"k","value":{"a":1}}`, `{"value":"a"} text`, `{"value":"a"`, `[{"value":"a"}]`,
 		`{"value":"a","value64":"YQ=="}`, `{"value64":"?"}`, "{\"value\":\"\xff\"}", `{"headers":[{"key":"a","key64":"YQ=="}]}`,
 	}
 	for _, line := range bad {
@@ -169,4 +170,48 @@ func TestProduceTakesJSONAsValuesUnlessItIsTold(t *testing.T) {
 	require.Zero(t, code, errs)
 	require.Equal(t, 1, strings.Count(errs, "-input json"), errs)
 	require.Equal(t, own+printed+printed, o.out("consume -topic t"))
+}
+
+func TestProduceReadsAStreamOfJSONValues(t *testing.T) {
+	t.Parallel()
+	o := newOperator(t)
+	o.out("create -topic t")
+
+	const indented = "{\r\n  \"key\": \"k\",\n\n  \"value\": \"} <a>\"\n}\n"
+	const file = "\ufeff" + indented + `{"value":"b"} {"value":"c"}{` + "\n" + `"value":"d"}`
+	code, _, errs := o.run(strings.NewReader(file), "produce -topic t -input json")
+	require.Zero(t, code, errs)
+	status, text := o.do(t, "POST", "/topics/t/records?input=json", file)
+	require.Equal(t, 200, status, text)
+	require.Equal(t, strings.Repeat("} <a>\nb\nc\nd\n", 2), o.out("consume -topic t"))
+
+	// An error names the lines of the file, so that the user can continue after them.
+	for _, rest := range []string{"{\n  \"name\": 1\n}\n", "{\n  \"value\": \"cut off\"\n"} {
+		code, _, errs = o.run(strings.NewReader(indented+rest), "produce -topic t -input json")
+		require.Equal(t, 1, code, errs)
+		require.Regexp(t, `line 6 is no record: .*acknowledged: only lines 1 to 5\n`, errs)
+
+		_, text = o.do(t, "POST", "/topics/t/records?input=json", indented+rest)
+		require.Contains(t, text, "line 6 is no record")
+	}
+	require.Len(t, o.stored("t")[0], 10)
+
+	o.out("create -topic keyed -compact")
+	_, _, errs = o.run(strings.NewReader("{\n\"value\": \"v\"\n}\n"), "produce -topic keyed -input json")
+	require.Contains(t, errs, "lines 1 to 3 refused")
+}
+
+func TestACopyHasARedrivenJobOnce(t *testing.T) {
+	t.Parallel()
+	o := newOperator(t)
+	o.out("create -topic t")
+	o.out("create -topic copy")
+	f := feature.On(t, o.node)
+	q := f.QueueWithLetters("t")
+	f.Write("t", 0, feature.Words("a b")...)
+	f.Redrive(q, 2)
+
+	code, _, errs := o.run(strings.NewReader(o.out("consume -topic t -json")), "produce -topic copy -input json")
+	require.Zero(t, code, errs)
+	require.Equal(t, "a b", f.RawText("copy"))
 }

@@ -82,6 +82,13 @@ type LastLine struct {
 	Code    string `json:"code,omitempty"`
 }
 
+// A StreamLine describes any line of a response that streams records. Each line has the fields of only one of its parts.
+type StreamLine struct {
+	RecordLine
+	BatchLine
+	LastLine
+}
+
 // InvalidRecord begins the sentence of a record that was refused for its own content. The
 // other records of its batch are refused too, but with another sentence.
 const InvalidRecord = "invalid record: "

@@ -179,7 +179,7 @@ func printRedriven(w io.Writer, in chosenLetters, a api.Redriven) {
 func (s *Server) redriveEffect(ctx context.Context, in chosenLetters) (api.Effect, error) {
 	e, err := s.lettersEffect(ctx, in, "redriven", "sends dead letters back to the queue "+in.Queue)
 	if !e.Harmless {
-		e.Note("their jobs run again; the other queues and native groups of %s do not get them, but Kafka consumers do", in.Topic)
+		e.Note("their jobs run again; the other queues and the consumer groups of %s do not get them", in.Topic)
 	}
 	return e, err
 }

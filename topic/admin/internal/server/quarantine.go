@@ -19,7 +19,7 @@ type quarantineRef struct {
 func quarantineOps() []declaration {
 	return []declaration{
 		unary("listQuarantine", "GET /quarantine", Describe, (*Server).listQuarantine, "list what is in quarantine on this node"),
-		yields[api.RecordLine](streaming("readQuarantined", "GET /quarantine/{dir}/records", Read, ndjson,
+		yields[api.StreamLine](streaming("readQuarantined", "GET /quarantine/{dir}/records", Read, ndjson,
 			(*Server).readQuarantined, "stream the records of a quarantined log, like consume")),
 		unary("restoreQuarantined", "POST /quarantine/restore", Change, (*Server).restoreQuarantined, "copy quarantined records to a new topic"),
 		unary("reclaimQuarantined", "DELETE /quarantine/{dir}", Change, (*Server).reclaimQuarantined,
