@@ -17,7 +17,7 @@ import (
 // orderedDurations lists the constants of different packages that must stay in order. Most are private, or in packages
 // that may not import each other, so neither can be derived from the other.
 var orderedDurations = []struct{ shorter, longer, reason string }{
-	{"internal/feature/queue.recallGrace", "internal/feature/backup/archiving.recallTimeout",
+	{"internal/feature/queue.recallGrace", "internal/engine/ext.recallTimeout",
 		"jobs must be returned before the members freeze, also if a handler ignores its context"},
 	{"internal/engine/producer.DeliveryTimeout", "..closeTimeout",
 		"a node's close must leave its producers the time to deliver"},

@@ -248,9 +248,12 @@ func TestCloseWaitsForAConsumerOnlyWhileItHasWork(t *testing.T) {
 				worker.Go(func() { c.loop(ctx, f, consumer) })
 				time.Sleep(2 * time.Second) // for the commit
 
-				require.NoError(f, f.Node(0).Close(f.Ctx))
 				began := time.Now()
+				require.NoError(f, f.Node(0).Close(f.Ctx))
 				require.NoError(f, f.Node(1).Close(f.Ctx))
+				if c.takes == 0 { // after a wait, the last node also tries to transfer its leaderships
+					require.NoError(f, f.Node(2).Close(f.Ctx))
+				}
 				require.InDelta(f, c.takes, time.Since(began), float64(200*time.Millisecond))
 			})
 		})
