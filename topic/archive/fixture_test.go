@@ -73,7 +73,7 @@ func (s *site) writer() (node int) {
 	s.Until("there is one writer", func() bool {
 		writers := 0
 		for i, a := range s.archivers {
-			if a.turn.Load() != nil {
+			if a.engine.turn.Load() != nil {
 				node, writers = i, writers+1
 			}
 		}

@@ -55,7 +55,7 @@ func TestMarkerIsWrittenAgain(t *testing.T) {
 	run(t, 1, Config{}, func(s *site) {
 		s.Kill(0)
 		s = s.restoredBeside()
-		history, c := s.status().History, s.archivers[0].store
+		history, c := s.status().History, s.archivers[0].engine.store
 		want, err := c.marker(s.Ctx, history)
 		require.NoError(s, err)
 		for _, damage := range []func([]byte) []byte{remove, invertMiddle} {

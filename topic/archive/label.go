@@ -182,7 +182,7 @@ func (m member) admit(ctx context.Context, c *client) error {
 
 // probe checks that the cluster may write to the store, and that this is safe. It creates nothing in one that it may
 // not use, such as a directory that is not mounted.
-func (a *Archiver) probe(ctx context.Context) error {
+func (a *archiver) probe(ctx context.Context) error {
 	if err := a.admit(ctx, a.store); err != nil {
 		return err
 	}

@@ -108,7 +108,7 @@ func TestReadingBackKeepsToItsBudget(t *testing.T) {
 		}
 		s.sync()
 		s.archivers[0].Close()
-		c, last := s.archivers[0].store, s.status().Point
+		c, last := s.archivers[0].engine.store, s.status().Point
 		h, err := c.inventory(s.Ctx, s.status().History)
 		require.NoError(s, err)
 

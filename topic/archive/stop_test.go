@@ -284,6 +284,9 @@ func TestARollingDeployOfTwoNodesLeavesNoWriteUnarchived(t *testing.T) {
 			_, err := s.stop(leaves)
 			require.NoError(s, err, "round %d", round)
 
+			time.Sleep(time.Second)
+			require.False(s, s.archivers[1-leaves].engine.local.Frozen.Load(), "the node that stays has not thawed")
+
 			values, _ := stopWriter()
 			require.NotEmpty(s, values)
 			require.Equal(s, values, strings.Fields(s.scanned(Query{}, "t"))[before:], "round %d", round)
@@ -291,10 +294,7 @@ func TestARollingDeployOfTwoNodesLeavesNoWriteUnarchived(t *testing.T) {
 			s.Restart(leaves)
 			s.WaitReady()
 			s.archive(leaves, s.Node(leaves))
-
-			began := time.Now()
 			s.put("resumed")
-			require.Less(s, time.Since(began), time.Second, "the node that stayed still refuses writes")
 		}
 
 		s.store.SetFault(slowly(0))

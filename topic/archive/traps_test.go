@@ -65,7 +65,7 @@ func TestBaseOfAReplacedWriterIsNeverCommittedWithoutItsParts(t *testing.T) {
 		s.archive(0, s.Node(0))
 		s.Until("its part is deleted", func() bool { return len(s.store.Keys(parts[0])) == 0 })
 		release()
-		m, err := s.archivers[0].store.manifest(s.Ctx, basesOf(history), n)
+		m, err := s.archivers[0].engine.store.manifest(s.Ctx, basesOf(history), n)
 		require.NoError(s, err)
 		require.True(s, m.abandoned())
 		require.Equal(s, "large large large", s.scanned(Query{Number: n}, "t"))
@@ -120,7 +120,7 @@ func TestEveryTimeWithinKeepStaysRestorable(t *testing.T) {
 func TestCleanupSparesARunningRestoreOrFailsIt(t *testing.T) {
 	run(t, 1, brief, func(s *site) {
 		s.busy(time.Minute)
-		p, c := s.find(Query{Number: 2}), s.archivers[0].store
+		p, c := s.find(Query{Number: 2}), s.archivers[0].engine.store
 		slow, err := NewReader(s.Ctx, s.store, p)
 		require.NoError(s, err)
 		slower, err := NewReader(s.Ctx, s.store, p)

@@ -14,6 +14,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
@@ -45,6 +46,35 @@ func TestAPI(t *testing.T) {
 	}
 }
 
+// Go promotes the exported fields and methods of an embedded type, even of an unexported one. A type that is defined as
+// another also has its fields. Either would hand a part of the engine to a program.
+func TestNoPublicTypeExposesItsImplementation(t *testing.T) {
+	d := readDeclarations(t, filepath.Join("..", "..", ".."))
+	for _, s := range d.symbols {
+		if s.public() {
+			assert.Empty(t, d.exposed(s, false), "%s.%s: keep its implementation in a named, unexported field", s.pkg, s.name)
+		}
+	}
+}
+
+// exposed returns the exported names that s gets from a type that is not public, other than through an alias. hidden
+// says that s is such a type, whose own fields then count.
+func (d *declarations) exposed(s symbol, hidden bool) (names []string) {
+	if underlying, ok := d.definedAs[s]; ok {
+		return d.exposed(underlying, !underlying.public())
+	}
+
+	if hidden {
+		names = slices.Clone(d.fields[s])
+	}
+	for _, embedded := range d.embeds[s] {
+		if !embedded.public() {
+			names = append(names, d.membersOf(embedded)...)
+		}
+	}
+	return slices.DeleteFunc(names, func(name string) bool { return !token.IsExported(name) })
+}
+
 // leftOutOfDownload reports whether root is a copy in the module cache that lacks the package of a
 // listed name. Such a copy has no nested modules, of which .ci/tools is one.
 func leftOutOfDownload(root, name string) bool {
@@ -70,6 +100,10 @@ type declarations struct {
 	members  map[symbol][]string // a type's fields and methods
 	includes map[symbol][]symbol // the types that it embeds, or is an alias of
 	uses     map[symbol][]symbol // the types in its signature, and in those of its exported members
+
+	fields    map[symbol][]string // of a struct, with the embedded ones
+	embeds    map[symbol][]symbol // the types that a struct embeds
+	definedAs map[symbol]symbol   // as in "type A B"
 }
 
 func readDeclarations(t *testing.T, root string) *declarations {
@@ -77,6 +111,10 @@ func readDeclarations(t *testing.T, root string) *declarations {
 		members:  map[symbol][]string{},
 		includes: map[symbol][]symbol{},
 		uses:     map[symbol][]symbol{},
+
+		fields:    map[symbol][]string{},
+		embeds:    map[symbol][]symbol{},
+		definedAs: map[symbol]symbol{},
 	}
 	require.NoError(t, fs.WalkDir(os.DirFS(root), ".", func(name string, _ fs.DirEntry, err error) error {
 		switch {
@@ -134,6 +172,11 @@ func (d *declarations) addType(pkg string, file *ast.File, spec *ast.TypeSpec) {
 	switch t := spec.Type.(type) {
 	case *ast.StructType:
 		fields = t.Fields.List
+		d.addFields(s, file, fields)
+	case *ast.Ident, *ast.SelectorExpr:
+		if !spec.Assign.IsValid() {
+			d.definedAs[s] = resolve(pkg, file, t)
+		}
 	case *ast.InterfaceType:
 		fields = t.Methods.List
 	case *ast.FuncType, *ast.ArrayType, *ast.MapType, *ast.ChanType:
@@ -148,6 +191,19 @@ func (d *declarations) addType(pkg string, file *ast.File, spec *ast.TypeSpec) {
 			embedded := resolve(pkg, file, field.Type)
 			d.members[s] = append(d.members[s], embedded.name)
 			d.includes[s] = append(d.includes[s], embedded)
+		}
+	}
+}
+
+func (d *declarations) addFields(s symbol, file *ast.File, fields []*ast.Field) {
+	for _, field := range fields {
+		for _, name := range field.Names {
+			d.fields[s] = append(d.fields[s], name.Name)
+		}
+		if field.Names == nil {
+			embedded := resolve(s.pkg, file, field.Type)
+			d.fields[s] = append(d.fields[s], embedded.name)
+			d.embeds[s] = append(d.embeds[s], embedded)
 		}
 	}
 }
