@@ -8,9 +8,10 @@ import (
 	"sync"
 	"testing"
 	"testing/synctest"
-	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/stelelog/stele/internal/testkit/pipenet"
 	"github.com/stelelog/stele/transport"
@@ -84,8 +85,6 @@ func TestASecretEncryptsAllTraffic(t *testing.T) {
 		exchange(t, a, b, confidential)
 		require.False(t, bytes.Contains(wire.carried(), []byte(confidential)), "the data is readable")
 		require.False(t, bytes.Contains(wire.carried(), []byte("-the-node")), "the names are readable")
-		require.Empty(t, a.UnencryptedPeers())
-		require.Empty(t, b.UnencryptedPeers())
 	})
 }
 
@@ -123,8 +122,6 @@ func TestOnlyASecretWithoutTLSStartsASessionOfItsOwn(t *testing.T) {
 				}
 				sendEmptyFrame() // with the handshake
 				require.Equal(t, 9+22*c.sessions, sendEmptyFrame())
-				require.Empty(t, a.UnencryptedPeers())
-				require.Empty(t, b.UnencryptedPeers())
 			})
 		})
 	}
@@ -161,69 +158,88 @@ func TestARelayCannotEndTheSessionOfASecret(t *testing.T) {
 	})
 }
 
-// If a proxy lowers both offers, each side takes the other for an older release. The proof covers the real offers.
+// A side that offers only version 1, as release 0.13.0 does, is refused before it gets a proof or an identity.
 //
 // Property: J16
-func TestAChangedOfferDoesNotTurnEncryptionOff(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		p, wire := tappedPipes()
-		a := p.tcp(t, "a:1", withSecret)
-		b := p.tcp(t, "b:1", withSecret)
-		start(t, a, "alice-the-node", &host{})
-		start(t, b, "bob-the-node", &host{})
-		startProxy(t, p, "b:1", func(g []byte) []byte { return transport.HandshakeMessage(g[6], g[14:]) }) // offers version 1
+func TestAPeerThatCannotEncryptIsRefused(t *testing.T) {
+	const knock, challenge, refuse = 4, 5, 3
+	const advice = "cannot encrypt"
 
-		_, err := a.Call(t.Context(), "middle:1", "m", []byte(confidential))
-		var refused *transport.HandshakeError
-		require.ErrorAs(t, err, &refused)
-		require.Equal(t, transport.RefusedSilently, refused.Reason)
-		require.Zero(t, b.Stats().Accepted)
-		require.NotContains(t, string(wire.carried()), "-the-node")
+	t.Run("it dials", func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			core, logs := observer.New(zap.WarnLevel)
+			p, _ := tappedPipes()
+			node := p.tcp(t, "a:1", withSecret, func(c *transport.TCPConfig) { c.Logger = zap.New(core) })
+			start(t, node, "a", &host{})
+
+			older := p.dialRaw(t, "older", "a:1")
+			_, err := older.Write(transport.HandshakeMessage(knock, make([]byte, 32)))
+			require.NoError(t, err)
+
+			heard := answer(older)
+			require.Len(t, heard, 15)
+			require.EqualValues(t, refuse, heard[6])
+			require.EqualValues(t, transport.RefusedVersion, heard[14])
+
+			synctest.Wait()
+			require.EqualValues(t, 1, node.Stats().Refused)
+			require.Contains(t, logs.All()[0].ContextMap()["error"], advice)
+		})
+	})
+
+	t.Run("it is dialed", func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			p, _ := tappedPipes()
+			node := p.tcp(t, "a:1", withSecret)
+			start(t, node, "a", &host{})
+
+			afterKnock := make(chan []byte, 1)
+			listenWith(t, func(from net.Conn) {
+				_, _ = io.CopyN(io.Discard, from, 46)
+				_, _ = from.Write(transport.HandshakeMessage(challenge, make([]byte, 32)))
+				afterKnock <- answer(from)
+			})(t, p)
+
+			_, err := node.Call(t.Context(), "b:1", "m", []byte(confidential))
+			var refused *transport.HandshakeError
+			require.ErrorAs(t, err, &refused)
+			require.Equal(t, transport.RefusedVersion, refused.Reason)
+			require.ErrorContains(t, err, advice)
+			require.Empty(t, <-afterKnock)
+		})
 	})
 }
 
-func TestEncryptionFollowsARollingUpgradeAndItsRollback(t *testing.T) {
+// Release 0.14.0 offers only version 1 without a secret, and under TLS.
+func TestVersion1StaysWhereNoSecretMustEncrypt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p, wire := tappedPipes()
-		nodes := map[string]*transport.TCP{}
-		upgraded := map[string]bool{}
-		restart := func(name string, upgrade bool) {
-			if running := nodes[name]; running != nil {
-				require.NoError(t, running.Close())
-			}
-			nodes[name] = p.tcp(t, name+":1", withSecret)
-			if !upgrade {
-				transport.OfferOnlyVersion1(nodes[name])
-			}
-			upgraded[name] = upgrade
-			start(t, nodes[name], name, &host{})
-			pass(2 * time.Second) // for the peers' backoff
-		}
-		names := []string{"a", "b", "c"}
-		for _, name := range names {
-			restart(name, false)
-		}
+		p, _ := tappedPipes()
+		plain := p.tcp(t, "plain:1")
+		start(t, plain, "plain", &host{})
 
-		for step, upgrade := range []bool{true, true, true, false, false, false} {
-			restart(names[step%3], upgrade)
+		caller := p.dialRaw(t, "caller", "plain:1")
+		_, err := caller.Write(transport.Hello(transport.Peer{Identity: identity("caller")}))
+		require.NoError(t, err)
+		synctest.Wait()
+		require.EqualValues(t, 1, plain.Stats().Accepted)
+		require.NoError(t, caller.Close())
 
-			for _, from := range names {
-				var older []string
-				for _, to := range names {
-					if to == from {
-						continue
-					}
-					text := confidential + from + to + string(rune('0'+step))
-					exchange(t, nodes[from], nodes[to], text)
+		ca := newAuthority(t)
+		secured := p.tcp(t, "secured:1", withSecret, ca.load(t, "secured"))
+		start(t, secured, "secured", &host{})
 
-					encrypted := !bytes.Contains(wire.carried(), []byte(text))
-					require.Equal(t, upgraded[from] && upgraded[to], encrypted, "step %d, from %s to %s", step, from, to)
-					if !encrypted {
-						older = append(older, to)
-					}
-				}
-				require.Equal(t, older, nodes[from].UnencryptedPeers(), "step %d, on %s", step, from)
-			}
-		}
+		session := tls.Client(p.dialRaw(t, "caller", "secured:1"), &tls.Config{
+			Certificates:       []tls.Certificate{ca.issue(t, "caller")},
+			InsecureSkipVerify: true,
+			NextProtos:         []string{"stele/1"},
+		})
+		defer session.Close()
+		_, err = session.Write(transport.HandshakeMessage(4, make([]byte, 32))) // a knock
+		require.NoError(t, err)
+
+		response := make([]byte, 14)
+		_, err = io.ReadFull(session, response)
+		require.NoError(t, err)
+		require.Equal(t, []byte{1, 1, 5}, response[4:7], "a challenge of version 1")
 	})
 }

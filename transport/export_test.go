@@ -5,9 +5,6 @@ func Hello(p Peer) []byte {
 	return appendHandshake(nil, baseVersion, msgHello, laneCalls, appendPeer(nil, p))
 }
 
-// OfferOnlyVersion1 gives a transport the handshake of release 0.13.0. It must precede Start.
-func OfferOnlyVersion1(t *TCP) { t.newestVersion = baseVersion }
-
 // HandshakeMessage returns a handshake message of any kind, from a side that offers only version 1.
 func HandshakeMessage(kind byte, body []byte) []byte {
 	return appendHandshake(nil, baseVersion, handshakeKind(kind), laneCalls, body)

@@ -174,10 +174,11 @@ func TestTCPFlood(t *testing.T) {
 			var now resources
 			for tries := 0; ; tries++ {
 				now = used()
-				if now.goroutines <= base.goroutines && now.files <= base.files && b.Stats().Refused >= uint64(connected) {
+				closed := b.Stats().Refused + b.Stats().Unfinished
+				if now.goroutines <= base.goroutines && now.files <= base.files && closed >= uint64(connected) {
 					break
 				}
-				require.Less(t, tries, 300, "before %+v, now %+v, refused %d", base, now, b.Stats().Refused)
+				require.Less(t, tries, 300, "before %+v, now %+v, closed %d", base, now, closed)
 				pause(t, 20*time.Millisecond)
 			}
 			require.Less(t, now.heap, base.heap+8<<20)

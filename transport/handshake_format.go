@@ -54,7 +54,7 @@ import (
 //	+-----------+---------------+--------------------------------------------+
 //
 // A side offers version 2 only if it has a join secret and the connection has no TLS of the
-// transport yet; see secret_tls.go. Releases up to 0.13.0 never offer it.
+// transport yet; see secret_tls.go. It then refuses a peer that offers only version 1.
 //
 // An identity is
 //

@@ -5,9 +5,11 @@ import (
 	"fmt"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/transport"
 )
@@ -44,5 +46,36 @@ func TestTCPHerd(t *testing.T) {
 		})
 	}
 	all.Wait()
-	t.Logf("%d connections in %v, %d tries refused", b.Stats().Accepted, time.Since(began), b.Stats().Refused)
+	t.Logf("%d connections in %v, %d tries unfinished", b.Stats().Accepted, time.Since(began), b.Stats().Unfinished)
+	require.Zero(t, b.Stats().Refused)
+}
+
+// Clients that return in a crowd time out, are evicted or give up. None of that says that they are strangers.
+func TestAnUnfinishedHandshakeIsNoRefusal(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, _ := tappedPipes()
+		node := p.tcp(t, "a:1", withSecret, func(c *transport.TCPConfig) { c.MaxHandshakes = 8 })
+		start(t, node, "a", &host{})
+
+		for i := range 12 {
+			conn := p.dialRaw(t, "crowd", "a:1")
+			if i%2 == 0 {
+				_, _ = conn.Write(ofVersion2(wire(t, "knock"))) // it may have been evicted
+			}
+			synctest.Wait()
+			if i < 2 {
+				require.NoError(t, conn.Close())
+			}
+		}
+		pass(time.Minute)
+		require.Zero(t, node.Stats().Refused)
+		require.EqualValues(t, 12, node.Stats().Unfinished)
+
+		stranger := p.tcp(t, "stranger:1", func(c *transport.TCPConfig) { c.Secret = []byte("another secret, at random") })
+		start(t, stranger, "stranger", &host{})
+		_, err := stranger.Call(t.Context(), "a:1", "m", nil)
+		require.ErrorIs(t, err, transport.ErrUnreachable)
+		synctest.Wait()
+		require.EqualValues(t, 1, node.Stats().Refused)
+	})
 }

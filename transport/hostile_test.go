@@ -26,6 +26,12 @@ var joinSecret = []byte("0123456789abcdef, at random")
 
 func withSecret(c *transport.TCPConfig) { c.Secret = joinSecret }
 
+// ofVersion2 changes a handshake message to that of a side with a secret and no TLS.
+func ofVersion2(message []byte) []byte {
+	message[4] = 2
+	return withChecksum(message)
+}
+
 // recorder is a connection that records what is written to it.
 type recorder struct {
 	net.Conn
@@ -73,7 +79,8 @@ func TestTCPHostilePeers(t *testing.T) {
 	secret := []func(*transport.TCPConfig){withSecret}
 	mutual := []func(*transport.TCPConfig){ca.load(t, "a")}
 	friendly := ca.load(t, "friend")
-	knock, proof := wire(t, "knock"), wire(t, "proof")
+	knock := ofVersion2(wire(t, "knock"))
+	wrongProof := ofVersion2(wire(t, "proof"))
 	talk := func(cfg *tls.Config, says []byte) func(net.Conn) {
 		return func(s net.Conn) {
 			tc := tls.Client(s, cfg)
@@ -81,6 +88,13 @@ func TestTCPHostilePeers(t *testing.T) {
 				_, _ = tc.Write(says)
 				_, _ = io.Copy(io.Discard, tc)
 			}
+		}
+	}
+	afterKnock := func(says []byte) func(net.Conn) {
+		return func(s net.Conn) {
+			_, _ = s.Write(knock)
+			_, _ = io.CopyN(io.Discard, s, 46) // the challenge
+			talk(&tls.Config{InsecureSkipVerify: true}, says)(s)
 		}
 	}
 	client := func(from *authority, name string, protocols ...string) *tls.Config {
@@ -111,10 +125,12 @@ func TestTCPHostilePeers(t *testing.T) {
 		"secret, garbage":              {node: secret, says: bytes.Repeat([]byte{0x5a}, 10_000)},
 		"secret, slow loris":           {node: secret, says: knock, slowly: true, waits: true},
 		"secret, knocks only":          {node: secret, says: knock, hears: 46, waits: true},
-		"secret, slow after the knock": {node: secret, says: append(bytes.Clone(knock), proof[:20]...), hears: 46, waits: true},
+		"secret, slow after the knock": {node: secret, does: afterKnock(nil), hears: -1, waits: true, grace: 20 * time.Second},
 		"secret, hello without proof":  {node: secret, says: hello, hears: 15},
-		"secret, hello in its place":   {node: secret, says: append(bytes.Clone(knock), hello...), hears: 46},
-		"secret, wrong proof":          {node: secret, says: append(bytes.Clone(knock), proof...), hears: 46 + 15},
+		"secret, hello in its place":   {node: secret, does: afterKnock(hello), hears: -1},
+		"secret, wrong proof":          {node: secret, does: afterKnock(wrongProof), hears: -1},
+		"secret, proof in clear text":  {node: secret, says: append(bytes.Clone(knock), wrongProof...), hears: 46},
+		"secret, without encryption":   {node: secret, says: wire(t, "knock"), hears: 15},
 		"secret, replayed handshake":   {node: secret, replay: secret, hears: 46},
 		"secret, plain one replayed":   {node: secret, says: append(bytes.Clone(knock), wire(t, "hello-sealed")...), hears: 46},
 
@@ -206,7 +222,11 @@ func TestTCPHostilePeers(t *testing.T) {
 				synctest.Wait()
 				require.Equal(t, 2, logs.Len())
 				now := node.Stats()
-				require.Equal(t, began.Refused+probes+1, now.Refused)
+				if c.waits {
+					require.Equal(t, began.Unfinished+probes+1, now.Unfinished)
+				} else {
+					require.Equal(t, began.Refused+probes+1, now.Refused)
+				}
 				require.Equal(t, began.Accepted, now.Accepted)
 				require.Equal(t, friends, reached.Load())
 			})
@@ -246,17 +266,19 @@ func TestTCPImpostors(t *testing.T) {
 			node("b", func(c *transport.TCPConfig) { c.Secret = []byte("0123456789abcdef, another") }), transport.RefusedSilently,
 		},
 		"no secret":  {[]func(*transport.TCPConfig){withSecret}, node("b"), transport.RefusedSilently},
-		"reflection": {[]func(*transport.TCPConfig){withSecret}, listenWith(t, reflect), transport.RefusedSecret},
+		"reflection": {[]func(*transport.TCPConfig){withSecret}, listenWith(t, encrypts(ca.issue(t, "b"), reflect)), transport.RefusedSecret},
 		"challenge, then a proof made up": {
-			[]func(*transport.TCPConfig){withSecret}, listenWith(t, says(wire(t, "challenge"), wire(t, "counterproof"))), transport.RefusedSecret,
+			[]func(*transport.TCPConfig){withSecret}, listenWith(t, encrypts(ca.issue(t, "b"), says(ofVersion2(transport.HandshakeMessage(7, make([]byte, 32)))))), transport.RefusedSecret,
 		},
-		"a welcome at once":       {[]func(*transport.TCPConfig){withSecret}, listenWith(t, says(wire(t, "welcome"))), transport.RefusedProtocol},
-		"challenge, then welcome": {[]func(*transport.TCPConfig){withSecret}, listenWith(t, says(wire(t, "challenge"), wire(t, "welcome"))), transport.RefusedProtocol},
-		"http":                    {[]func(*transport.TCPConfig){withSecret}, listenWith(t, says([]byte("HTTP/1.1 400 Bad Request\r\n\r\n"))), transport.RefusedProtocol},
-		"silence":                 {[]func(*transport.TCPConfig){withSecret}, listenWith(t, says()), 0},
-		"TLS, another node":       {[]func(*transport.TCPConfig){expecting, ca.load(t, "a")}, node("c", ca.load(t, "c")), transport.RefusedTLS},
-		"TLS, another authority":  {[]func(*transport.TCPConfig){expecting, ca.load(t, "a")}, node("b", other.load(t, "b")), transport.RefusedTLS},
-		"TLS, a plain node":       {[]func(*transport.TCPConfig){expecting, ca.load(t, "a")}, node("b"), 0},
+		"a welcome at once": {[]func(*transport.TCPConfig){withSecret}, listenWith(t, says(wire(t, "welcome"))), transport.RefusedProtocol},
+		"challenge, then welcome": {
+			[]func(*transport.TCPConfig){withSecret}, listenWith(t, encrypts(ca.issue(t, "b"), says(ofVersion2(wire(t, "welcome"))))), transport.RefusedProtocol,
+		},
+		"http":                   {[]func(*transport.TCPConfig){withSecret}, listenWith(t, says([]byte("HTTP/1.1 400 Bad Request\r\n\r\n"))), transport.RefusedProtocol},
+		"silence":                {[]func(*transport.TCPConfig){withSecret}, listenWith(t, says()), 0},
+		"TLS, another node":      {[]func(*transport.TCPConfig){expecting, ca.load(t, "a")}, node("c", ca.load(t, "c")), transport.RefusedTLS},
+		"TLS, another authority": {[]func(*transport.TCPConfig){expecting, ca.load(t, "a")}, node("b", other.load(t, "b")), transport.RefusedTLS},
+		"TLS, a plain node":      {[]func(*transport.TCPConfig){expecting, ca.load(t, "a")}, node("b"), 0},
 		"TLS, a name not its own, at an unknown address": {
 			[]func(*transport.TCPConfig){ca.load(t, "a")}, node("b", func(cfg *transport.TCPConfig) {
 				cert := ca.issue(t, "c")
@@ -333,16 +355,31 @@ func listenWith(t *testing.T, do func(net.Conn)) func(*testing.T, *pipes) {
 	}
 }
 
-// reflect returns a knock as the challenge and a proof as the counterproof.
-func reflect(c net.Conn) {
-	for _, kind := range []byte{5, 7} {
-		b := make([]byte, 14+32)
-		if _, err := io.ReadFull(c, b); err != nil {
-			return
+// encrypts returns a knock as the challenge, starts the secret's TLS session, and calls then on it.
+func encrypts(cert tls.Certificate, then func(net.Conn)) func(net.Conn) {
+	return func(c net.Conn) {
+		if echoAs(c, 5) {
+			then(tls.Server(c, &tls.Config{Certificates: []tls.Certificate{cert}}))
 		}
-		_, _ = c.Write(transport.HandshakeMessage(kind, b[14:]))
 	}
-	_, _ = io.Copy(io.Discard, c)
+}
+
+// reflect returns a proof as the counterproof.
+func reflect(c net.Conn) {
+	if echoAs(c, 7) {
+		_, _ = io.Copy(io.Discard, c)
+	}
+}
+
+// echoAs reads a message of 46 bytes, and returns its body in one of another kind.
+func echoAs(c net.Conn, kind byte) (ok bool) {
+	b := make([]byte, 14+32)
+	if _, err := io.ReadFull(c, b); err != nil {
+		return false
+	}
+
+	_, err := c.Write(ofVersion2(transport.HandshakeMessage(kind, b[14:])))
+	return err == nil
 }
 
 // says responds to each 46 bytes with the next response, and then only reads.

@@ -1,7 +1,6 @@
 package transport_test
 
 import (
-	"bytes"
 	"context"
 	"crypto/tls"
 	"encoding/binary"
@@ -101,75 +100,47 @@ func TestTCPSecretOverCustomTLS(t *testing.T) {
 	}
 }
 
-// Even on the clear connection of an older peer, a man in the middle that relays the proofs cannot
-// alter either side's identity.
-//
-// Property: J16
-func TestTCPSecretAuthenticatesIdentities(t *testing.T) {
-	for name, kind := range map[string]byte{"hello": 1, "welcome": 2, "nothing": 0} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				p := newPipes()
-				a, b := p.tcp(t, "a:1", withSecret), p.tcp(t, "b:1", withSecret)
-				transport.OfferOnlyVersion1(a)
-				start(t, a, "alice", &host{})
-				start(t, b, "alibi", &host{})
-				startProxy(t, p, "b:1", func(g []byte) []byte {
-					if g[6] != kind {
-						return g
-					}
-					return withChecksum(append(g[:14:14], bytes.ReplaceAll(g[14:], []byte("ali"), []byte("eve"))...))
-				})
-				_, err := a.Call(t.Context(), "middle:1", "m", nil)
-				if kind == 0 {
-					require.NoError(t, err)
-					return
-				}
-				var refused *transport.HandshakeError
-				require.ErrorAs(t, err, &refused)
-				require.Contains(t, []transport.Refusal{transport.RefusedSilently, transport.RefusedSecret}, refused.Reason)
-				require.Zero(t, b.Stats().CallsServed)
-			})
-		})
-	}
-}
-
-// Even on the clear connection of an older peer, a man in the middle that relays the proofs cannot
-// alter the lane or protocol version in any handshake message.
+// The knock and the challenge precede the encryption. A man in the middle can neither alter their lane or protocol
+// version, nor turn the encryption off.
 //
 // Property: J16
 func TestTCPSecretAuthenticatesHeaders(t *testing.T) {
+	const knock, challenge = 4, 5
 	const newest, lane = 4, 7
 	for name, c := range map[string]struct {
 		kind byte
 		at   int
+		to   byte
 	}{
-		"lane of knock": {4, lane}, "lane of proof": {6, lane}, "lane of hello": {1, lane},
-		"version of knock": {4, newest}, "version of challenge": {5, newest}, "version of proof": {6, newest},
-		"version of counterproof": {7, newest}, "version of hello": {1, newest}, "version of welcome": {2, newest},
+		"nothing":                     {},
+		"lane of knock":               {knock, lane, 4},
+		"higher version of knock":     {knock, newest, 3},
+		"higher version of challenge": {challenge, newest, 3},
+		"lower version of knock":      {knock, newest, 1},
+		"lower version of challenge":  {challenge, newest, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				p := newPipes()
+				p, _ := tappedPipes()
 				a, b := p.tcp(t, "a:1", withSecret), p.tcp(t, "b:1", withSecret)
-				transport.OfferOnlyVersion1(a)
-				transport.OfferOnlyVersion1(b)
 				start(t, a, "a", &host{})
 				start(t, b, "b", &host{})
 				startProxy(t, p, "b:1", func(g []byte) []byte {
 					if g[6] != c.kind {
 						return g
 					}
-					g[c.at]++
+					g[c.at] = c.to
 					return withChecksum(g)
 				})
+
 				_, err := a.Call(t.Context(), "middle:1", "m", nil)
+				if c.kind == 0 {
+					require.NoError(t, err)
+					return
+				}
 				require.ErrorIs(t, err, transport.ErrUnreachable)
 				synctest.Wait()
-				require.Zero(t, b.Stats().CallsServed)
-				if c.kind != 2 { // the acceptor is done before it sends the welcome
-					require.Zero(t, b.Stats().Accepted)
-				}
+				require.Zero(t, b.Stats().Accepted)
 			})
 		})
 	}
@@ -184,7 +155,7 @@ func withChecksum(g []byte) []byte {
 }
 
 // startProxy accepts one connection at middle:1 and relays it to an address, applying change to
-// each handshake message.
+// the first handshake message of each side.
 func startProxy(t *testing.T, p *pipes, to string, change func(msg []byte) []byte) {
 	middle := p.listen("middle:1")
 	var passing sync.WaitGroup
@@ -210,19 +181,17 @@ func startProxy(t *testing.T, p *pipes, to string, change func(msg []byte) []byt
 	})
 }
 
-// relayHandshake relays handshake messages through change, and then everything else unchanged.
+// relayHandshake relays the first handshake message through change, and then everything else unchanged.
 func relayHandshake(dst, src net.Conn, change func(msg []byte) []byte) {
-	for last := byte(0); last != 1 && last != 2; {
-		head := make([]byte, 14)
-		if _, err := io.ReadFull(src, head); err != nil {
-			return
-		}
-		body := make([]byte, int(head[8])|int(head[9])<<8)
-		if _, err := io.ReadFull(src, body); err != nil {
-			return
-		}
-		last = head[6]
-		_, _ = dst.Write(change(append(head, body...)))
+	head := make([]byte, 14)
+	if _, err := io.ReadFull(src, head); err != nil {
+		return
 	}
+	body := make([]byte, int(head[8])|int(head[9])<<8)
+	if _, err := io.ReadFull(src, body); err != nil {
+		return
+	}
+
+	_, _ = dst.Write(change(append(head, body...)))
 	_, _ = io.Copy(dst, src)
 }

@@ -34,9 +34,7 @@ import (
 // An acceptor with several secrets tries each on the proof. A dialer with several tries one per
 // connection.
 //
-// The binding ties the MAC to the transport's TLS session (RFC 9266); see secret_tls.go. It is
-// zero if there is none, because the peer offers only version 1. A man in the middle can then
-// relay the handshake and alter the traffic after it.
+// The binding ties the MAC to the transport's TLS session (RFC 9266); see secret_tls.go.
 
 const (
 	// MinSecret and MaxSecret bound the length of a join secret, in bytes.
@@ -146,6 +144,9 @@ func (c *conn) knock(ctx context.Context) error {
 		return err
 	}
 	if _, err := c.recvHandshakeSized(msgChallenge, nonceSize); err != nil {
+		return err
+	}
+	if err := c.checkEncrypts(); err != nil {
 		return err
 	}
 	if err := c.encrypt(ctx); err != nil {

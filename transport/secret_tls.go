@@ -7,13 +7,13 @@ import (
 	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"fmt"
-	"slices"
 )
 
-// A join secret encrypts its connection. If both sides offer encryptingVersion, they start TLS 1.3 after the challenge.
+// A join secret encrypts its connection. Both sides offer encryptingVersion, and start TLS 1.3 after the challenge.
 // The certificate of that session proves nothing. The MACs that follow authenticate it, because they are bound to its
-// keys. They also cover both offers, so a party without the secret cannot make two peers fall back to version 1.
+// keys. A peer that offers only version 1 is refused, so no party can make the two fall back to clear text.
 //
 // A connection that has the transport's own TLS needs no second session. Its MACs are bound to the first one, which
 // must therefore reach the peer itself. The TLS of a host's Dialer and Listener, such as HTTPS, does not count, because
@@ -25,9 +25,19 @@ func (c *conn) encrypted() bool {
 	return ok
 }
 
-// encrypt starts TLS if both sides have offered it, and binds the MACs to the session.
+var errCannotEncrypt = errors.New("the peer cannot encrypt with the secret: if it runs release 0.13.0 or older, upgrade it")
+
+// checkEncrypts refuses a connection that would stay in clear text. The peer's first message must have arrived.
+func (c *conn) checkEncrypts() error {
+	if !c.encrypted() && c.auth.first.newest < encryptingVersion {
+		return &HandshakeError{Reason: RefusedVersion, Err: errCannotEncrypt}
+	}
+	return nil
+}
+
+// encrypt starts TLS unless the connection has it, and binds the MACs to the session.
 func (c *conn) encrypt(ctx context.Context) error {
-	if min(c.offered, c.auth.first.newest) < encryptingVersion {
+	if c.encrypted() {
 		return nil
 	}
 	if c.br.Buffered() > 0 { // these bytes would later be read as if TLS had protected them
@@ -67,17 +77,4 @@ func newAnonymousCertificate() (*tls.Certificate, error) {
 		return nil, err
 	}
 	return &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, nil
-}
-
-// UnencryptedPeers returns the sorted names of the peers that have proved a join secret, and have an open
-// connection without encryption. Such a peer runs release 0.13.0 or older. It is safe for concurrent use.
-func (t *TCP) UnencryptedPeers() (names []string) {
-	for _, c := range t.openConns() {
-		if c.proof.secret.value != nil && !c.encrypted() {
-			names = append(names, c.peer.Load().Name)
-		}
-	}
-
-	slices.Sort(names)
-	return slices.Compact(names)
 }

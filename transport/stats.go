@@ -13,8 +13,11 @@ type Stats struct {
 	// handshake. Reconnects counts handshakes that replaced a lost connection.
 	Dials, DialFailures, Reconnects uint64
 	// Accepted counts successful inbound handshakes. Refused counts the peers that this side
-	// rejected for any reason, such as invalid data, another cluster, a timeout or overload.
+	// rejected, as for invalid data, a wrong credential or another cluster.
 	Accepted, Refused uint64
+	// Unfinished counts the inbound handshakes that ended without a verdict on the peer: through a
+	// timeout, overload or a lost connection.
+	Unfinished uint64
 	// Corrupt counts received frames that failed their checksum.
 	Corrupt uint64
 	// Limited counts the connections, requests and responses that met a bound of UserLimits, and the
@@ -36,7 +39,8 @@ type counters struct {
 	classes                                    [NumClasses]classCounters
 	calls, callsServed, streams, streamsServed atomic.Uint64
 	dials, dialFailures, reconnects            atomic.Uint64
-	accepted, refused, corrupt, limited        atomic.Uint64
+	accepted, refused, unfinished              atomic.Uint64
+	corrupt, limited                           atomic.Uint64
 }
 
 type classCounters struct{ sent, received, dropped pair }
@@ -60,6 +64,7 @@ func (c *counters) snapshot() Stats {
 		Reconnects:    c.reconnects.Load(),
 		Accepted:      c.accepted.Load(),
 		Refused:       c.refused.Load(),
+		Unfinished:    c.unfinished.Load(),
 		Corrupt:       c.corrupt.Load(),
 		Limited:       c.limited.Load(),
 	}

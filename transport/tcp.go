@@ -35,8 +35,7 @@ type TCP struct {
 	callIDs  atomic.Uint64
 	stats    counters
 
-	newestVersion uint8                            // of the protocol; tests lower it to act as an older release
-	anonymous     func() (*tls.Certificate, error) // for the sessions of a join secret; made at its first use
+	anonymous func() (*tls.Certificate, error) // for the sessions of a join secret; made at its first use
 
 	slowPaths  slowPaths
 	rejections rejections
@@ -69,7 +68,6 @@ func NewTCP(cfg TCPConfig) (*TCP, error) {
 	}
 
 	t := &TCP{cfg: new(cfg), refusals: newRefusalLog(cfg.Logger), notices: newRefusalLog(cfg.Logger)}
-	t.newestVersion = encryptingVersion
 	t.anonymous = sync.OnceValues(newAnonymousCertificate)
 	t.roster = roster{t: t, byNode: make(map[nodeName]*presence)}
 	t.ctx, t.cancel = context.WithCancel(context.Background())
@@ -375,8 +373,12 @@ func (t *TCP) ended(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// noteRefusal logs and counts a rejected peer.
+// noteRefusal logs and counts an inbound handshake that has failed.
 func (t *TCP) noteRefusal(remote net.Addr, err error) {
-	t.stats.refused.Add(1)
+	if isUnfinished(err) {
+		t.stats.unfinished.Add(1)
+	} else {
+		t.stats.refused.Add(1)
+	}
 	t.refusals.note(hostOf(remote), "refused a connection", zap.Error(err))
 }

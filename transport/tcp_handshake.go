@@ -50,7 +50,7 @@ func (c *conn) recvHandshakeSized(kind handshakeKind, size int) ([]byte, error) 
 	return body, err
 }
 
-// initAuth sets up the authenticator if there is a join secret, and offers to encrypt a connection
+// initAuth sets up the authenticator if there is a join secret, and asks to encrypt a connection
 // without TLS. Any TLS handshake must be complete.
 func (c *conn) initAuth(secret []byte) error {
 	if secret == nil {
@@ -59,7 +59,7 @@ func (c *conn) initAuth(secret []byte) error {
 	c.auth = newAuthenticator(secret, c.t.self.Load().Cluster)
 
 	if !c.encrypted() {
-		c.offered = c.t.newestVersion
+		c.offered = encryptingVersion
 		return nil
 	}
 	if err := c.auth.bind(c.wire.(*tls.Conn)); err != nil {
@@ -187,6 +187,9 @@ func (c *conn) admitInbound() error {
 		if len(body) != nonceSize {
 			return fmt.Errorf("%w: nonce of %d bytes", errFormat, len(body))
 		}
+		if err := c.checkEncrypts(); err != nil {
+			return err
+		}
 		if err := c.challenge(secrets); err != nil {
 			return err
 		}
@@ -308,7 +311,16 @@ func isAlert(err error) bool {
 	return errors.As(err, &op) && op.Op == "remote error"
 }
 
-// isBroken reports whether a TLS handshake has only lost its connection, as when a crowded peer evicts it.
+// isUnfinished reports whether an inbound handshake has failed for a reason that a peer with valid credentials meets
+// too, as when thousands of clients return at once.
+func isUnfinished(err error) bool {
+	if refused, ok := errors.AsType[*HandshakeError](err); ok {
+		return refused.Reason == RefusedBusy
+	}
+	return errors.Is(err, errTooSlow) || errors.Is(err, errTooManyHandshakes) || errors.Is(err, io.ErrClosedPipe) || isBroken(err)
+}
+
+// isBroken reports whether a handshake has only lost its connection, as when a crowded peer evicts it.
 func isBroken(err error) bool {
 	op, ok := errors.AsType[*net.OpError](err)
 	failedIO := ok && (op.Op == "read" || op.Op == "write")

@@ -157,9 +157,9 @@ func FuzzSecretHandshake(f *testing.F) {
 		case offersTLS && len(sent) > nonceMessageSize:
 			requireTLSRecords(t, sent[nonceMessageSize:])
 		case dials:
-			require.Contains(t, []int{46, 92}, len(sent))
+			require.Len(t, sent, nonceMessageSize)
 		default:
-			require.Contains(t, []int{0, 15, 46, 61}, len(sent))
+			require.Contains(t, []int{0, 15, 46}, len(sent))
 		}
 	})
 }

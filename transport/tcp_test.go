@@ -126,7 +126,11 @@ func TestTCPUnauthenticatedPeers(t *testing.T) {
 				pass(time.Minute)
 				probeAddr()
 				require.Equal(t, 2, logs.Len())
-				require.Equal(t, uint64(7), tr.Stats().Refused)
+				if c.incomplete {
+					require.Equal(t, uint64(7), tr.Stats().Unfinished)
+				} else {
+					require.Equal(t, uint64(7), tr.Stats().Refused)
+				}
 				require.Zero(t, reached.Load())
 			})
 		})

@@ -11,8 +11,8 @@ import (
 // maxAcceptances bounds those of one member, which are part of its report.
 const maxAcceptances = 256
 
-// retiredCode is no longer reported. A configuration that accepts it must still start.
-const retiredCode = "node_outdated"
+// retiredCodes are no longer reported. A configuration that accepts one must still start.
+var retiredCodes = []string{"node_outdated", "traffic_unencrypted"}
 
 // An Acceptance selects the problems that an operator has decided to live with. Empty names in its Subject match
 // all. Its field names are part of the wire format.
@@ -41,7 +41,7 @@ func ParseAcceptances(entries []string) (all []Acceptance, err error) {
 func parseAcceptance(entry string) (a Acceptance, _ error) {
 	parts := strings.Split(entry, ",")
 	a.Code = parts[0]
-	if kindOf(a.Code) == nil && a.Code != retiredCode {
+	if kindOf(a.Code) == nil && !slices.Contains(retiredCodes, a.Code) {
 		return a, errors.New("an entry that begins with a problem's code, such as jobs_waiting")
 	}
 

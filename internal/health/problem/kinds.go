@@ -146,7 +146,6 @@ var sections = []struct {
 		CredentialsInvalid,
 		KeyringQuoted,
 		NodeUnauthenticated,
-		TrafficUnencrypted,
 		RulesInvalid,
 		RulesIneffective,
 	}},

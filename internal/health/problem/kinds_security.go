@@ -1,7 +1,5 @@
 package problem
 
-import "time"
-
 // Problems with security.
 var (
 	CertificateExpiring = &Kind{
@@ -36,15 +34,6 @@ var (
 		Title: "Node {node} accepts unauthenticated connections on a public address",
 		Advice: "Stop all nodes and clients, and start them with TLS or a secret (`-cert-dir` or `-secret-file`). " +
 			"If a firewall guards the port, use `-accept-problems node_unauthenticated` instead.",
-	}
-	TrafficUnencrypted = &Kind{
-		Code:      "traffic_unencrypted",
-		After:     time.Minute,
-		OfClients: true,
-		Title:     "Node {node} has connections that its secret does not encrypt",
-		Advice: "Upgrade the members and clients named in the detail, which run release 0.13.0 or older. " +
-			"Until then, anyone who intercepts their traffic can read and change it. " +
-			"If the network itself is encrypted, you can use `-accept-problems traffic_unencrypted` instead.",
 	}
 	RulesInvalid = &Kind{
 		Code:  "rules_invalid",

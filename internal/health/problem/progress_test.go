@@ -104,7 +104,7 @@ func TestAcceptedProblemsHideNoOthers(t *testing.T) {
 }
 
 func TestARetiredCodeCanStillBeAccepted(t *testing.T) {
-	_, err := ParseAcceptances([]string{"node_outdated,node=a"})
+	_, err := ParseAcceptances([]string{"node_outdated,node=a", "traffic_unencrypted"})
 	require.NoError(t, err)
 }
 

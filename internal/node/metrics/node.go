@@ -59,6 +59,8 @@ var Transport = Table[transport.Stats]{
 	}, "class", "way"),
 	Counter("transport_reconnects_total", "Connections re-established.", func(s transport.Stats) uint64 { return s.Reconnects }),
 	Counter("transport_refused_total", "Handshakes that the node rejected.", func(s transport.Stats) uint64 { return s.Refused }),
+	Counter("transport_unfinished_total", "Inbound handshakes that ended in a timeout, overload or a lost connection.",
+		func(s transport.Stats) uint64 { return s.Unfinished }),
 	Counter("transport_corrupt_total", "Frames with a bad checksum.", func(s transport.Stats) uint64 { return s.Corrupt }),
 }
 

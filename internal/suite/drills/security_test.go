@@ -84,7 +84,6 @@ var securityDrills = []drill{
 		return member, client.Abort // a static certificate is replaced by a restart
 	}},
 	{code: "node_unauthenticated", subject: stele.ProblemSubject{Node: "node-1"}, detail: "203.0.113.7", real: true, restarting: forwardedPort},
-	{code: "traffic_unencrypted", subject: stele.ProblemSubject{Node: "node-1"}, detail: "mailer", cause: olderClient},
 }
 
 // forwardedPort starts a node without credentials. It listens on loopback and dials only in memory, so
