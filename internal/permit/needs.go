@@ -6,7 +6,8 @@
 // each access to the host's Authorize function.
 //
 // Classifying uses only the request and the metadata, or asks the partition's leader, so any member
-// can do it. A relay relies on that, because the target does not learn the user.
+// can do it. A relay relies on that, because the target does not learn the user. The member that admits a read of
+// timers also classifies its response.
 //
 // The Gate runs one goroutine per call of Authorize.
 package permit
@@ -39,6 +40,7 @@ type Needs struct {
 	appends    []appender // for the gate to remember if the request is allowed
 	push       *push
 	sight      Sight // the least that the user must have
+	response   ResponseClassifier
 	classified bool
 	err        error
 }
@@ -119,7 +121,9 @@ func (n *Needs) Queue(op auth.Operation, id raftlog.Incarnation, name string) {
 	if a.Topic != "" {
 		a.Queue = name
 	}
-	n.Add(a)
+	for _, a := range withContents(a) {
+		n.Add(a)
+	}
 }
 
 // TopicNamed is like Topic for a topic that need not exist.

@@ -19,6 +19,7 @@ import (
 	"github.com/stelelog/stele/topic/admin"
 	"github.com/stelelog/stele/topic/admin/internal/server"
 	"github.com/stelelog/stele/topic/auth"
+	"github.com/stelelog/stele/topic/schedule"
 )
 
 // authorizing returns a host whose node has an Authorize function.
@@ -110,5 +111,34 @@ func TestOperationsNeedWhatClientsNeed(t *testing.T) {
 			status, body := h.do(request, bearer)
 			assert.Equal(t, want, strings.Join(asked, ", "), "%s: %d %.200s", request, status, body)
 		}
+	})
+}
+
+func TestAScheduledRecordNeedsTheRightToViewItsTopic(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		rules, err := auth.ParseRules("token store:s all\ntoken topic:open view,write\ntoken topic:shut write")
+		require.NoError(t, err)
+		h := authorizing(t, rules.Authorize)
+		scheduler, err := schedule.Open(h.Ctx, h.Node(0), "s", schedule.Config{})
+		require.NoError(t, err)
+
+		for _, topic := range []string{"open", "shut"} {
+			h.Create(topic, stele.TopicConfig{Replicas: 1})
+			record := stele.Record{Value: []byte("for-" + topic)}
+			require.NoError(t, scheduler.Add(h.Ctx, schedule.Item{ID: topic, Topic: topic, Record: record, After: time.Hour}))
+
+			for request, denied := range map[string]bool{
+				"GET /schedules/s/entries":                      true,
+				"GET /schedules/s/entry?id=" + topic:            true,
+				"DELETE /dry-run/schedules/s/entry?id=" + topic: false,
+			} {
+				status, body := h.do(request, bearer)
+				assert.Equal(t, topic == "open", strings.Contains(body, "for-"+topic), "%s: %s", request, body)
+				assert.Equal(t, denied && topic == "shut", status == http.StatusForbidden, "%s: %s", request, body)
+			}
+		}
+
+		status, body := h.do("GET /topics/"+scheduler.Topic()+"/records", bearer)
+		require.Equal(t, http.StatusForbidden, status, body)
 	})
 }

@@ -3,6 +3,7 @@ package kafka
 import (
 	"context"
 	"math"
+	"slices"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -12,7 +13,8 @@ import (
 // allowed asks Config.Authorize, or else the node's. A panic denies the access.
 func (c *conn) allowed(ctx context.Context, op Operation, topic, group string) bool {
 	if c.cfg.Authorize == nil {
-		return !c.gate.Restricts() || c.gate.Check(ctx, c.access(op, topic, group)) == nil
+		denied := func(a Access) bool { return c.gate.Check(ctx, a) != nil }
+		return !c.gate.Restricts() || !slices.ContainsFunc(c.accesses(op, topic, group), denied)
 	}
 	return c.may(ctx, op, topic, group)
 }
@@ -20,7 +22,8 @@ func (c *conn) allowed(ctx context.Context, op Operation, topic, group string) b
 // may is like allowed for a response that leaves out what is denied, which is then no denial.
 func (c *conn) may(ctx context.Context, op Operation, topic, group string) (ok bool) {
 	if c.cfg.Authorize == nil {
-		return !c.gate.Restricts() || c.gate.Allows(ctx, c.access(op, topic, group))
+		denied := func(a Access) bool { return !c.gate.Allows(ctx, a) }
+		return !c.gate.Restricts() || !slices.ContainsFunc(c.accesses(op, topic, group), denied)
 	}
 	a := c.identity
 	a.Operation = op
@@ -30,20 +33,23 @@ func (c *conn) may(ctx context.Context, op Operation, topic, group string) (ok b
 	return ok
 }
 
-// access returns an access as the node's Authorize sees it, which names a store's topic by its store.
-func (c *conn) access(op Operation, topic, group string) Access {
-	a := Access{Operation: op, Group: group}
+// accesses returns an access as the node's Authorize sees it, which names a store's topic by its store.
+func (c *conn) accesses(op Operation, topic, group string) []Access {
+	all := []Access{{Operation: op, Group: group}}
 	if group == "" {
 		if op == Read { // a consumer changes only its group
 			op = permit.View
 		}
-		a = permit.Of(op, topic)
+		all = permit.OfLog(op, topic)
 	}
-	a.User = c.identity.User
-	a.Addr = c.identity.Addr
-	a.TLS = c.identity.TLS
-	a.Via = c.identity.Via
-	return a
+
+	for i := range all {
+		all[i].User = c.identity.User
+		all[i].Addr = c.identity.Addr
+		all[i].TLS = c.identity.TLS
+		all[i].Via = c.identity.Via
+	}
+	return all
 }
 
 // An operations value is a set of Kafka's ACL operations, one bit each.

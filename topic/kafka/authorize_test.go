@@ -106,3 +106,17 @@ func TestReleasedAccess(t *testing.T) {
 	require.True(t, map[Access]bool{a: true}[a])
 	require.Equal(t, []Operation{"describe", "read", "write", "create", "alter", "delete"}, []Operation{Describe, Read, Write, Create, Alter, Delete})
 }
+
+func TestAViewerOfAStoreCannotFetchItsLog(t *testing.T) {
+	rules, err := auth.ParseRules("* store:s,topic:t view")
+	require.NoError(t, err)
+
+	run(t, 1, func(t *testing.T, f *fixture) {
+		f.serve(Config{}, 0)
+		f.OK(kv.Open(f.ctx, f.Node(0), "s", kv.Config{}))
+
+		c := f.dial(0)
+		require.Equal(t, errTopicAuthorizationFailed, fetched(c.do(fetchRequest("_stele.kv.s", 0)))[0].ErrorCode)
+		require.Zero(t, fetched(c.do(fetchRequest("t", 0)))[0].ErrorCode)
+	}, func(cfg *stele.Config) { cfg.Authorize = rules.Authorize })
+}

@@ -3,6 +3,7 @@ package peers
 import (
 	"context"
 	"fmt"
+	"strings"
 
 	"github.com/stelelog/stele/internal/health/status"
 	"github.com/stelelog/stele/internal/permit"
@@ -28,31 +29,45 @@ func (n *Network) requireMember(from transport.Peer, what string) error {
 	return n.cfg.Gate.Deny(auth.Access{User: from.User, Via: auth.Client}, "only members may "+what)
 }
 
-// admit returns a coded error unless from may make a call.
+// respondToUser responds to a call of a client that has a user, or returns a coded error if the user may not make it.
 //
 // It judges a call for a relay by the call inside. The target takes the origin for a client without
 // a user, so it may be of any release.
-func (n *Network) admit(ctx context.Context, from transport.Peer, method string, req []byte) error {
-	if from.User == "" {
-		return nil
-	}
+func (n *Network) respondToUser(ctx context.Context, from transport.Peer, method string, req []byte) ([]byte, error) {
 	if !isClient(from.Node) {
-		return n.coded(n.requireMember(from, "use a member's node ID"))
+		return nil, n.coded(n.requireMember(from, "use a member's node ID"))
 	}
+
+	inner := method
+	innerReq := req
 	codePrefix := ""
 	if method == relayMethod {
 		if e, body, err := unwrap(req); err == nil && e.hop == toRelay {
-			method = e.method
-			req = body
+			inner = e.method
+			innerReq = body
 			codePrefix = relayedCode
 		}
 	}
+
 	needs := n.cfg.Gate.Begin(from.User)
-	n.classify(ctx, needs, method, req)
-	if err := n.cfg.Gate.Admit(ctx, method, needs); err != nil {
-		return codedError{err, codePrefix + codeOf(err)}
+	n.classify(ctx, needs, inner, innerReq)
+	if err := n.cfg.Gate.Admit(ctx, inner, needs); err != nil {
+		return nil, codedError{err, codePrefix + codeOf(err)}
 	}
-	return nil
+
+	response, err := n.respondDirectly(ctx, from, method, req)
+	if needs.ChecksResponse() && (err == nil || announcesParts(err)) {
+		if err := n.cfg.Gate.AdmitResponse(ctx, inner, needs, response); err != nil {
+			return nil, codedError{err, codePrefix + codeOf(err)}
+		}
+	}
+	return response, err
+}
+
+// announcesParts reports whether the error of a call, which may be relayed, stands for a response that comes in parts.
+func announcesParts(err error) bool {
+	_, ok := parseSplitCode(strings.TrimPrefix(transport.RemoteErrorOf(err).Code, relayedCode))
+	return ok
 }
 
 func (n *Network) classify(ctx context.Context, needs *permit.Needs, method string, req []byte) {

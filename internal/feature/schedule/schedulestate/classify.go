@@ -1,6 +1,9 @@
 package schedulestate
 
 import (
+	"context"
+
+	"github.com/stelelog/stele/internal/feature/schedule/recurring"
 	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/auth"
@@ -23,6 +26,44 @@ func Classify(n *permit.Needs, command []byte) {
 	default: // the write to the scheduler has already classified the request
 		n.MembersOnly()
 	}
+}
+
+// ClassifyQuery returns the classifier of the response to a query, or nil if that shows no record.
+func ClassifyQuery(query []byte) permit.ResponseClassifier {
+	if len(query) == 0 { // the totals
+		return nil
+	}
+
+	lists := len(query) > MaxID
+	return func(ctx context.Context, n *permit.Needs, response []byte) {
+		items, err := readItems(response, lists)
+		if err != nil {
+			n.ShowsAnything()
+			return
+		}
+
+		shown := map[storage.Incarnation]bool{}
+		for _, it := range items {
+			if to := it.Topic.Incarnation; !shown[to] && !recurring.IsBlank(it.Record) {
+				shown[to] = true
+				n.Shows(ctx, to)
+			}
+		}
+	}
+}
+
+// readItems decodes the response to a listing, or to the query for one ID.
+func readItems(response []byte, lists bool) ([]Item, error) {
+	switch {
+	case lists:
+		items, _, err := ReadPage(response)
+		return items, err
+	case len(response) == 0: // no timer has the ID
+		return nil, nil
+	}
+
+	it, err := ReadItem(response)
+	return []Item{it}, err
 }
 
 // Topics returns the topics that a client must be allowed to write for a command. A malformed one has none.

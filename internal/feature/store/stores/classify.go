@@ -26,3 +26,9 @@ func Classify(n *permit.Needs, p ext.Partition, body []byte, ofWriter func(query
 		n.Anyone()
 	}
 }
+
+// QueryOf returns the query in a request to a store, or false if it has none.
+func QueryOf(body []byte) (query []byte, ok bool) {
+	q, err := decodeRequest(body)
+	return q.body, err == nil && (q.op == opQuery || q.op == opLinearizableQuery)
+}

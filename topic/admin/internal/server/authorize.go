@@ -1,15 +1,18 @@
 package server
 
 import (
+	"context"
 	"net/http"
 	"net/url"
 	"strconv"
 	"strings"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/feature/schedule/recurring"
 	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/auth"
+	"github.com/stelelog/stele/topic/schedule"
 )
 
 // A request is the valid input of an operation, for its access check.
@@ -38,7 +41,7 @@ func onTopics(does auth.Operation, param string) need {
 	return func(_ *Server, r request) (all []auth.Access) {
 		for name := range strings.SplitSeq(r.Get(param), ",") {
 			if name != "" {
-				all = append(all, permit.Of(does, name))
+				all = append(all, permit.OfLog(does, name)...)
 			}
 		}
 		return all
@@ -62,10 +65,11 @@ func (o *Op) onSubject(_ *Server, r request) []auth.Access {
 			a.StoreKind = "kv"
 		}
 	case collection == "topics" && r.Get("topic") != "":
-		a = permit.Of(o.does, r.Get("topic"))
-		if a.Topic != "" {
-			a.Queue = r.Get("queue")
+		all := permit.OfLog(o.does, r.Get("topic"))
+		if all[0].Topic != "" {
+			all[0].Queue = r.Get("queue")
 		}
+		return all
 	}
 	return []auth.Access{a}
 }
@@ -85,12 +89,40 @@ func (s *Server) authorize(r *http.Request, o *Op, input request) error {
 	}
 	for _, check := range o.checks {
 		for _, a := range check(s, input) {
-			if err := s.gate.Check(r.Context(), asUser(r, a)); permit.IsDenial(err) {
-				return &requestError{http.StatusForbidden, stele.OutcomeRefused, err.Error()}
-			} else if err != nil {
+			if err := s.checkAccess(r, a); err != nil {
 				return err
 			}
 		}
+	}
+	return nil
+}
+
+// checkAccess returns an error unless the user of r has an access.
+func (s *Server) checkAccess(r *http.Request, a auth.Access) error {
+	err := s.gate.Check(r.Context(), asUser(r, a))
+	if permit.IsDenial(err) {
+		return &requestError{http.StatusForbidden, stele.OutcomeRefused, err.Error()}
+	}
+	return err
+}
+
+// checkTimers returns an error unless the user of the operation in progress may see the records of the items.
+func (s *Server) checkTimers(ctx context.Context, items ...schedule.Item) error {
+	if !s.gate.Restricts() {
+		return nil
+	}
+
+	checked := map[string]bool{}
+	for _, it := range items {
+		if checked[it.Topic] || recurring.IsBlank(it.Record) {
+			continue
+		}
+
+		// A topic that the metadata lacks has no name, which stands for the cluster.
+		if err := s.checkAccess(requestOf(ctx), permit.Of(permit.View, it.Topic)); err != nil {
+			return err
+		}
+		checked[it.Topic] = true
 	}
 	return nil
 }

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/feature/kv/kvstate"
+	"github.com/stelelog/stele/internal/feature/schedule/recurring"
+	"github.com/stelelog/stele/internal/permit"
 	"github.com/stelelog/stele/internal/text/quote"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/kv"
@@ -139,6 +141,11 @@ func (s *Server) scheduledEffect(ctx context.Context, in idIn, verb string) (e a
 	}
 
 	e.Summary = fmt.Sprintf("%s a record of %s that is due at %s", verb, in.phrase(), when(it.At))
+	if !recurring.IsBlank(it.Record) && !s.allows(requestOf(ctx), permit.Of(permit.View, it.Topic)) {
+		e.Note("the old record needs read access to its topic")
+		return e, true, nil
+	}
+
 	e.Private = true
 	content, _ := api.ContentOf(&it.Record, maxOldBytes)
 	e.Was("topic", it.Topic)

@@ -337,7 +337,11 @@ func (s *Server) listScheduled(ctx context.Context, in scheduledIn) (page api.Pa
 	}
 
 	read := func(cursor string) (access.Page[schedule.Item], error) {
-		return schedule.Internals().List(scheduler, ctx, cursor)
+		found, err := schedule.Internals().List(scheduler, ctx, cursor)
+		if err == nil {
+			err = s.checkTimers(ctx, found.Items...)
+		}
+		return found, err
 	}
 	return pageOf(in.paging, read, func(p *pager[api.Scheduled], it schedule.Item) api.Scheduled {
 		return api.Scheduled{
@@ -366,6 +370,13 @@ func (s *Server) getScheduled(ctx context.Context, in idIn) (api.Scheduled, erro
 	if err == nil && !found {
 		err = errNoEntry
 	}
+	if err == nil {
+		err = s.checkTimers(ctx, it)
+	}
+	if err != nil {
+		return api.Scheduled{}, err
+	}
+
 	content, _ := api.ContentOf(&it.Record, 0)
 	return api.Scheduled{
 		ID:      it.ID,
@@ -374,5 +385,5 @@ func (s *Server) getScheduled(ctx context.Context, in idIn) (api.Scheduled, erro
 		Repeat:  it.Repeat,
 		Last:    it.Last,
 		Content: content,
-	}, err
+	}, nil
 }
