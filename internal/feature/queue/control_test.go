@@ -182,8 +182,24 @@ func TestPollAndSettleByReceipt(t *testing.T) {
 			require.ErrorIs(f, f.q.AckReceipts(f.ctx, first), stele.ErrStaleReceipt)
 		}
 		require.Equal(f, stele.QueueStatus{Acked: 2}, f.counts())
-		require.ErrorAs(f, errOf(f.q.ReceiveWithin(f.ctx, 1, -1)), new(*stele.InvalidError))
+		require.ErrorAs(f, errOf(f.q.ReceiveWithin(f.ctx, 1, 8*24*time.Hour)), new(*stele.InvalidError))
 		c.Kill(1)
 		require.Equal(f, stele.OutcomeRetry, stele.OutcomeOf(errOf(f.q.ReceiveWithin(f.ctx, 1, 0))), "an unavailable partition is not an empty one")
+	})
+}
+
+// Callers compute these with time.Until, from a time that may just have passed.
+func TestADelayOrWaitThatHasPassedIsZero(t *testing.T) {
+	feature.Run(t, 1, func(c *feature.Fixture) {
+		f := newFixture(c, c.Node(0), stele.TopicConfig{}, stele.QueueConfig{})
+		require.Empty(f, f.poll(1, -time.Hour))
+
+		f.produce(0, numbered(0, 1)...)
+		require.NoError(f, f.q.Nack(f.ctx, -time.Hour, f.poll(1, -time.Hour)...))
+		require.NoError(f, f.q.Snooze(f.ctx, -time.Hour, f.poll(1, -time.Hour)...))
+
+		again := f.poll(1, 10*time.Millisecond) // a snooze lasts at least a millisecond
+		require.Len(f, again, 1)
+		require.Equal(f, 2, again[0].Attempt)
 	})
 }

@@ -85,7 +85,7 @@ func (q *Queue) Receive(ctx context.Context, limit int) (_ []Message, err error)
 // ReceiveWithin implements stele.Queue.ReceiveWithin.
 func (q *Queue) ReceiveWithin(ctx context.Context, limit int, wait time.Duration) (messages []Message, err error) {
 	defer q.annotate(&err, "receive from")
-	if err := job.CheckWait("wait", wait, 0); err != nil {
+	if err := job.CheckWait("wait", max(wait, 0), 0); err != nil {
 		return nil, err
 	}
 

@@ -25,6 +25,7 @@ func (q *Queue) Ack(ctx context.Context, messages ...Message) (err error) {
 // Nack implements stele.Queue.Nack.
 func (q *Queue) Nack(ctx context.Context, delay time.Duration, messages ...Message) (err error) {
 	defer q.annotate(&err, "nack in")
+	delay = max(delay, 0) // as from time.Until, for a time that has passed
 	if err := job.CheckWait("delay", delay, 0); err != nil {
 		return err
 	}
@@ -55,6 +56,7 @@ func messagesOf(receipts []Receipt) []Message {
 // Snooze implements stele.Queue.Snooze.
 func (q *Queue) Snooze(ctx context.Context, delay time.Duration, messages ...Message) (err error) {
 	defer q.annotate(&err, "snooze in")
+	delay = max(delay, 0) // as from time.Until, for a time that has passed
 	if err := job.CheckWait("delay", delay, 0); err != nil {
 		return err
 	}
