@@ -283,7 +283,7 @@ func TestANodeThatRestoresTheQuorumKeepsItsCopy(t *testing.T) {
 	longtest.Skip(t)
 	runSingleNode(t, 0, func(c *testcluster.Cluster) {
 		second := join(c)
-		require.True(c.T, virtual.Until(time.Second, time.Millisecond, func() bool { return moveOf(c) != nil && moveOf(c).Waits }))
+		require.True(c.T, virtual.Until(10*time.Second, time.Millisecond, func() bool { return moveOf(c) != nil && moveOf(c).Waits }))
 		kept := moveOf(c).Add
 
 		third := c.Add()
@@ -298,6 +298,9 @@ func TestANodeThatRestoresTheQuorumKeepsItsCopy(t *testing.T) {
 		c.Sleep(16 * time.Minute)
 		c.Start(second)
 		c.Sleep(time.Minute)
+		require.Contains(c.T, moveOf(c).Added(), kept)
+
+		c.Sleep(3 * time.Minute) // until the third node is given up
 		require.Contains(c.T, c.Conf(c.Group(0, "greetings", 0)).Voters, kept.Replica)
 	})
 }

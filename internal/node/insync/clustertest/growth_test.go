@@ -287,6 +287,22 @@ func TestGrowthCopies25SmallTopicsASecond(t *testing.T) {
 	})
 }
 
+// requireNoCopyBeganTwice checks the log entries of moves. A topic gets its copies in a pair, which may extend a
+// move that waits, or else one after the other.
+func requireNoCopyBeganTwice(t *testing.T, started, ended *observer.ObservedLogs) {
+	for _, entry := range ended.All() {
+		require.Equal(t, "finished", entry.ContextMap()["how"])
+	}
+
+	paired := map[string]bool{}
+	for _, entry := range started.All() {
+		topic := entry.ContextMap()["topic"].(string)
+		to := entry.ContextMap()["to"].(string)
+		require.False(t, paired[topic], "the pair of %s has given up a copy", topic)
+		paired[topic] = strings.Contains(to, " and ")
+	}
+}
+
 // While a destination is away, other moves take its place at the source, which sends eight copies at a time. The
 // interrupted copies then wait for minutes. They are not stuck, and must not lose what they have received.
 func TestInterruptedCopiesWaitForTheirTurn(t *testing.T) {
@@ -323,8 +339,8 @@ func TestInterruptedCopiesWaitForTheirTurn(t *testing.T) {
 				require.NotContains(t, fmt.Sprint(problems), "move_stuck")
 
 				g.EventuallyLong(func() bool { return len(g.short(0, 3)) == 0 }, "three replicas")
-				require.Equal(t, 12, logs.FilterMessage("replica move ended").Len(), "one move for each topic, so none began twice")
 				started := logs.FilterMessage("replica move started")
+				requireNoCopyBeganTwice(t, started, logs.FilterMessage("replica move ended"))
 				require.Equal(t, started.Len(), started.FilterField(zap.String("from", "nowhere")).Len(), "each move only adds replicas")
 				require.Zero(t, logs.FilterField(zap.String("why", "the new replica has replaced the old one")).Len())
 				require.Zero(t, logs.FilterMessageSnippet("log copy failed").Len())
