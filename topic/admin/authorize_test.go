@@ -101,6 +101,7 @@ func TestOperationsNeedWhatClientsNeed(t *testing.T) {
 			"POST /schedules/s/entry?id=i&topic=t&kv=1":                    "write kv s, write t",
 			"GET /schedules/s/entries?kv=true":                             "read kv s",
 			"GET /schedules/s/entries?kv=false":                            "read schedule s",
+			"POST /schedules/s/redirect?from=i&topic=t":                    "manage",
 			"POST /backup":                                                 "read, read a",
 			"POST /restore":                                                "manage",
 			"POST /topics/t/moves?partition=0&from=x&to=y":                 "manage",

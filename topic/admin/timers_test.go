@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"html"
 	"regexp"
+	"slices"
 	"testing"
 	"time"
 
@@ -83,6 +84,36 @@ func TestAStoresTimersAreNotThoseOfItsNamesake(t *testing.T) {
 		handle := store.Worker(func(_ context.Context, tx *kv.Tx, _ stele.QueueMessage) error { tx.Add(kv.Put("k", nil)); return nil })
 		require.NoError(h, handle(h.Ctx, stele.QueueMessage{}))
 		require.Regexp(h, `>_stele/handled/[\w/-]+</code><small>revision \d+</small><small>expires `, h.view("/console/store?kind=kv&store=s&prefix=_stele/"))
+	})
+}
+
+func TestRedirectMovesOnlyTheRecordsOfAPermanentlyDeletedTopic(t *testing.T) {
+	withHost(t, func(h *host) {
+		old := h.Create("t", stele.TopicConfig{Partitions: 3}).Incarnation.String()
+		h.Create("new", stele.TopicConfig{Partitions: 1})
+		scheduler, err := schedule.Open(h.Ctx, h.Node(0), "s", schedule.Config{})
+		require.NoError(h, err)
+		redirect := func(from, topic string) int {
+			status, _ := h.do("POST /schedules/s/redirect?from="+from+"&topic="+topic, bearer)
+			return status
+		}
+
+		const due = 5000 // more than one command moves
+		require.NoError(h, scheduler.Add(h.Ctx, slices.Repeat([]schedule.Item{{Topic: "t", After: 10 * time.Second}}, due)...))
+		require.NoError(h, scheduler.Add(h.Ctx, schedule.Item{ID: "later", Topic: "t", After: time.Hour}))
+		require.Equal(h, 400, redirect(old, "new"), "the topic exists")
+
+		require.NoError(h, h.Node(0).DeleteTopic(h.Ctx, "t"))
+		time.Sleep(11 * time.Second)
+		require.Equal(h, 400, redirect("t", "new"))
+		require.Equal(h, 404, redirect(old, "absent"))
+		require.Equal(h, 400, redirect(old, scheduler.Topic()))
+
+		require.Equal(h, 2, redirect(old, "new")/100)
+		time.Sleep(time.Second)
+		require.Len(h, h.Read("new"), due)
+		require.Equal(h, "new", get[api.Scheduled](h, "GET /schedules/s/entry?id=later").Topic)
+		require.Equal(h, 400, redirect(old, "new"), "nothing is left")
 	})
 }
 

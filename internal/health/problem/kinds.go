@@ -116,6 +116,7 @@ var sections = []struct {
 		DeadLettersBlocked,
 	}},
 	{heading: "Schedules and recurring jobs", kinds: []*Kind{
+		ScheduledTopicDeleted,
 		ScheduledDiscarded,
 		RecurrenceUnknown,
 		RecurringJobOrphaned,

@@ -127,13 +127,24 @@ var (
 
 // Problems with schedules and recurring jobs.
 var (
+	ScheduledTopicDeleted = &Kind{
+		Code:  "scheduled_topic_deleted",
+		Title: "Records of a scheduler or key-value store wait for topic {topic}, which was deleted",
+		Advice: "During the topic's grace period, run `stele undelete -topic {topic}`. " +
+			"After that, restore the topic from a backup, or create it again and run the command in the detail, " +
+			"because a new topic does not receive the records by itself. " +
+			"From an hour after the permanent deletion, each record is discarded when it is due. " +
+			"If the records are no longer needed, cancel them with `stele schedule cancel`, and add `-kv` for a key-value store.",
+	}
+	// A replica may learn of a record before it learns of the record's new topic.
+	ScheduledTopicUnknown = ScheduledTopicDeleted.variant("If the cluster does not know the topic, as after a partial restore (listed after a minute)",
+		"Restore the topic too, or run the command in the detail with the name of the topic that should receive the records.",
+	).after(time.Minute)
 	ScheduledDiscarded = &Kind{
 		Code:  "scheduled_discarded",
 		Title: "Records of a scheduler or key-value store are discarded, because topic {topic} was deleted",
 		Advice: "The discarded records are lost, but the keys that were committed with them remain. " +
-			"Restore the topic, or cancel its scheduled records with `stele schedule cancel`. " +
-			"Add `-kv` if the detail names a key-value store. " +
-			"If you create a new topic with the same name, you must produce or schedule the records again. " +
+			"To save or cancel the records that still wait, follow the advice of `scheduled_topic_deleted`. " +
 			"The problem ends ten minutes after the last discarded record.",
 	}
 	RecurrenceUnknown = &Kind{

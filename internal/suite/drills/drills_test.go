@@ -52,6 +52,7 @@ var drills = slices.Concat(
 	snapshotDrills,
 	deliveryDrills,
 	restoredDrills,
+	timerDrills,
 	rulesDrills,
 	workerDrills,
 	overloadDrills,

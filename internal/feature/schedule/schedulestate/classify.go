@@ -30,11 +30,11 @@ func Classify(n *permit.Needs, command []byte) {
 
 // ClassifyQuery returns the classifier of the response to a query, or nil if that shows no record.
 func ClassifyQuery(query []byte) permit.ResponseClassifier {
-	if len(query) == 0 { // the totals
+	lists := len(query) > MaxID
+	if len(query) == 0 || (lists && query[0] == queryHasRecords) { // the totals, or a yes or no
 		return nil
 	}
 
-	lists := len(query) > MaxID
 	return func(ctx context.Context, n *permit.Needs, response []byte) {
 		items, err := readItems(response, lists)
 		if err != nil {

@@ -46,6 +46,7 @@ type courier struct {
 
 	survey    survey
 	redirects stall[storage.Incarnation]
+	orphans   map[orphan]*problem.Tracker // as of the last survey
 
 	recurring stall[slot]
 	warned    time.Time        // monotonic; of a rule that cannot be evaluated
@@ -72,6 +73,7 @@ func (s *store) Run(ctx context.Context) {
 
 	c := &courier{store: s, unknown: s.env.Problems.Track(problem.RecurrenceUnknown)}
 	defer c.unknown.End()
+	defer c.reportOrphans(nil)
 	c.streams = send.Group[ext.Partition]{
 		Life:   ctx,
 		Sender: s.env.Sender,

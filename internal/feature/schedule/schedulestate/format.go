@@ -169,6 +169,12 @@ func OnWall(unixMilli uint64) uint64 { return wallBase + unixMilli }
 // Cancel returns the command that removes a record unless it is being delivered.
 func Cancel(id string) []byte { return command{op: opCancel, id: id}.encode() }
 
+// Redirect returns the command that addresses a missing topic's records to another topic. It moves only some of
+// those that are due, so it must be repeated while HasRecords finds any.
+func Redirect(from storage.Incarnation, to Topic) []byte {
+	return command{op: opInherit, redirect: redirect{from, to}}.encode()
+}
+
 // Rebind returns the command that a restore appends to the scheduler's log. It drops the records
 // that the restored topics hold already, and addresses the others to those topics.
 func Rebind(delivered []Progress, moves []Move) []byte {

@@ -19,7 +19,7 @@ import (
 // records to the outbox of its successor, the restored topic, as many at a time as a fire command would.
 // Each gets a new partition and mark, because the successor may have fewer partitions, and may have
 // received later marks. The last command makes the old destination an alias of the successor, so that
-// its timers need not be rewritten.
+// its timers need not be rewritten. An operator can propose the same commands for any other topic.
 
 const (
 	// holdTime is how long due records wait for a missing topic to be restored.
@@ -28,7 +28,7 @@ const (
 	surveyEvery = time.Second
 )
 
-var errHeld = errors.New("the topic is missing; unless a restore of it begins, they are discarded an hour after its deletion")
+var errHeld = errors.New("the topic is missing; unless a restore of it begins or they are redirected, they are discarded an hour after its deletion")
 
 // A redirect names the successor of a missing destination.
 type redirect struct {
@@ -106,14 +106,21 @@ type survey struct {
 	at              time.Time // monotonic; zero if it found work
 }
 
-// inherit addresses the records of missing topics to their successors. Its errors are those of the database.
+// inherit addresses the records of missing topics to their successors, and reports those that have none. Its errors
+// are those of the database.
 func (c *courier) inherit(ctx context.Context, h header, standby time.Duration) error {
 	meta := c.env.Meta
 	now := time.Now()
 	last := c.survey
 	changes, _ := meta.Watch()
-	unchanged := changes == last.changes && (h.serial == last.serial || now.Sub(last.at) < surveyEvery)
-	if unchanged && !last.at.IsZero() {
+	recent := now.Sub(last.at) < surveyEvery
+	unchanged := h.serial == last.serial
+	if len(c.orphans) > 0 {
+		// Their records can leave without a trace in the header, and the courier stops with the last of them.
+		unchanged = false
+		recent = recent && h.Waiting+h.Due > 0
+	}
+	if changes == last.changes && (unchanged || recent) && !last.at.IsZero() {
 		return nil
 	}
 
@@ -122,6 +129,8 @@ func (c *courier) inherit(ctx context.Context, h header, standby time.Duration) 
 		return err
 	}
 	c.survey = survey{changes, h.serial, now}
+	c.reportOrphans(topics)
+
 	inherited := c.findRestored(topics, now)
 	if len(inherited) == 0 {
 		return nil

@@ -3,12 +3,31 @@ package schedulestate
 import (
 	"bytes"
 	"math"
+	"slices"
 
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/feature/store/pebblestore"
+	"github.com/stelelog/stele/storage"
 )
 
-// A query that is longer than an ID lists the waiting records in the order of their timers, the
+// From cluster version 13, a query can ask whether any waiting or due record is addressed to a topic:
+//
+//	query     1(1) | zeros(MaxID) | incarnation(16)
+//	response  1 or 0 (1)
+const queryHasRecords = 1
+
+// HasRecords returns the query for a topic. ReadResult decodes its response.
+func HasRecords(topic storage.Incarnation) []byte {
+	return slices.Concat([]byte{queryHasRecords}, make([]byte, MaxID), topic[:])
+}
+
+// hasRecords answers HasRecords, given the incarnation in it.
+func (t *tables) hasRecords(topic []byte) []byte {
+	whole := len(topic) == len(storage.Incarnation{})
+	return codec.AppendBool(nil, whole && t.numberOf(storage.Incarnation(topic)) != 0)
+}
+
+// Any other query that is longer than an ID lists the waiting records in the order of their timers, the
 // recurring ones first:
 //
 //	query     zeros(MaxID+1) | cursor

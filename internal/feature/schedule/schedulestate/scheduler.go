@@ -14,6 +14,7 @@
 // the partition appends a record once. Each partition has its own stream, and the outbox is
 // on disk, so an unavailable one delays no other. Recurring items add timers of their own; see recur.go.
 // The records of a deleted topic pass to the one that is restored in its place; see inherit.go.
+// Until then they are reported; see orphans.go.
 //
 // Run starts a goroutine for each stream that has records.
 package schedulestate
@@ -150,6 +151,9 @@ func (s *store) Query(_ context.Context, id []byte) ([]byte, error) {
 	return view(s.DB, func(t *tables) []byte {
 		if len(id) == 0 {
 			return t.header().Totals.append(nil)
+		}
+		if len(id) > MaxID && id[0] == queryHasRecords {
+			return t.hasRecords(id[MaxID+1:])
 		}
 		if len(id) > MaxID {
 			return t.list(id[MaxID+1:], s.time.Lag())

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/invalid"
+	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/auth"
 	"github.com/stelelog/stele/topic/schedule"
@@ -50,6 +52,12 @@ func controlOps() []declaration {
 			fmt.Fprintf(w, "canceled %q\n", in.ID)
 		}).op().confirm("store").
 			needs(auth.Write).form(schedulePage),
+		unary("redirectScheduled", "POST /schedules/{store}/redirect", Change, (*Server).redirectScheduled,
+			"send the scheduled records of a deleted topic to another topic\n"+
+				"They keep their times, and are not checked against the settings of that topic.").
+			command("schedule redirect", func(w io.Writer, in redirectScheduledIn, _ empty) {
+				fmt.Fprintf(w, "the records now go to %s\n", in.Topic)
+			}).op().needs(auth.Manage),
 	}
 }
 
@@ -121,6 +129,29 @@ func (s *Server) cancelScheduled(ctx context.Context, in idIn) (empty, error) {
 	canceled, err := scheduler.Cancel(ctx, in.ID)
 	if err == nil && !canceled {
 		err = errNoEntry
+	}
+	return empty{}, err
+}
+
+type redirectScheduledIn struct {
+	schedulerRef
+	From  string `param:"from,required" help:"<incarnation> of the deleted topic, from the problem scheduled_topic_deleted"`
+	Topic string `param:"topic,required" help:"<name> of the topic that gets the records"`
+}
+
+func (s *Server) redirectScheduled(ctx context.Context, in redirectScheduledIn) (empty, error) {
+	from, err := storage.ParseIncarnation(in.From)
+	if err != nil {
+		return empty{}, invalid.Field("from", fmt.Sprintf("%.80q", in.From), "an incarnation of 32 hexadecimal digits")
+	}
+	scheduler, err := s.openScheduler(ctx, in.schedulerRef)
+	if err != nil {
+		return empty{}, err
+	}
+
+	found, err := schedule.Internals().Redirect(scheduler, ctx, from, in.Topic)
+	if err == nil && !found {
+		err = invalid.Field("from", from, "a topic for which "+in.phrase()+" has records")
 	}
 	return empty{}, err
 }
