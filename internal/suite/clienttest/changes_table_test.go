@@ -25,6 +25,7 @@ var notCrossed = map[string]string{
 		Queue.WaitingLetters Queue.CountLetters Store.Get Store.GetMany Store.Revision Store.List Store.All Store.Watch
 		Store.WatchKey Store.Follow Store.Wait Set.All Set.Holder Set.Watch Scheduler.All Scheduler.Get Scheduler.Status Replica.Read
 		Replica.ReadLocal Leader.Read typed.Store.Get typed.Store.GetIn typed.Store.List typed.Store.All
+		typed.Store.GetManyIn typed.Store.ListIn
 		archive.Describe archive.WaitFirstPoint mirror.Sources`,
 	"they end or change something of their own node": `Node.Close Node.Shutdown Node.WaitToStop Node.ReclaimQuarantined
 		Producer.Close Transactor.Close Tx.Produce Tx.ProduceTo typed.Topic.Add Service.Stop Service.UntilStop Replica.Close kafka.Serve`,
