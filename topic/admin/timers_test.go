@@ -17,6 +17,7 @@ import (
 	"github.com/stelelog/stele/topic/admin/internal/api"
 	"github.com/stelelog/stele/topic/kv"
 	"github.com/stelelog/stele/topic/schedule"
+	"github.com/stelelog/stele/topic/topictest"
 )
 
 // storeCounts returns "timers/undelivered" for each store that has counts, by topic.
@@ -82,8 +83,8 @@ func TestAStoresTimersAreNotThoseOfItsNamesake(t *testing.T) {
 		require.Len(h, get[api.Page[api.Scheduled]](h, "GET /schedules/s/entries").Items, 1)
 
 		handle := store.Worker(func(_ context.Context, tx *kv.Tx, _ stele.QueueMessage) error { tx.Add(kv.Put("k", nil)); return nil })
-		require.NoError(h, handle(h.Ctx, stele.QueueMessage{}))
-		require.Regexp(h, `>_stele/handled/[\w/-]+</code><small>revision \d+</small><small>expires `, h.view("/console/store?kind=kv&store=s&prefix=_stele/"))
+		require.NoError(h, handle(h.Ctx, topictest.Job(stele.Record{})))
+		require.Regexp(h, `>_stele/handled/=/[\w/-]+</code><small>revision \d+</small>`, h.view("/console/store?kind=kv&store=s&prefix=_stele/"))
 	})
 }
 

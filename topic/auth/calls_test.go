@@ -30,6 +30,7 @@ import (
 	"github.com/stelelog/stele/topic/schedule"
 	"github.com/stelelog/stele/topic/service"
 	"github.com/stelelog/stele/topic/state"
+	"github.com/stelelog/stele/topic/topictest"
 )
 
 // A call is one use of the API. needs lists the accesses that it takes, separated by commas. If it
@@ -335,10 +336,10 @@ func storeCalls(ctx context.Context, n *stele.Node) []call {
 		{"kv.Commit that unschedules", "write kv:s", func() error { return errOf(store.Commit(ctx, kv.Unschedule("i"))) }},
 		{"kv.Transact", "view kv:s, write kv:s", func() error { return errOf(store.Transact(ctx, readAndWrite)) }},
 		{"kv.Worker", "view kv:s, write kv:s", func() error {
-			return store.Worker(func(ctx context.Context, tx *kv.Tx, _ stele.QueueMessage) error { return readAndWrite(ctx, tx) })(ctx, stele.QueueMessage{})
+			return store.Worker(func(ctx context.Context, tx *kv.Tx, _ stele.QueueMessage) error { return readAndWrite(ctx, tx) })(ctx, topictest.Job(record))
 		}},
 		{"kv.Consumer", "view kv:s, write kv:s", func() error {
-			return store.Consumer(func(ctx context.Context, tx *kv.Tx, _ stele.ConsumerRecord) error { return readAndWrite(ctx, tx) })(ctx, stele.ConsumerRecord{})
+			return store.Consumer(func(ctx context.Context, tx *kv.Tx, _ stele.ConsumerRecord) error { return readAndWrite(ctx, tx) })(ctx, topictest.ConsumerRecord(record))
 		}},
 		{"kv.Delete", "write kv:s", func() error { return store.Delete(ctx, "d") }},
 		{"kv.DeletePrefix", "write kv:s", func() error { return errOf(store.DeletePrefix(ctx, "m")) }},

@@ -2,94 +2,123 @@ package kv
 
 import (
 	"context"
-	"crypto/sha256"
-	"encoding/base64"
-	"fmt"
+	"errors"
+	"math/rand/v2"
 	"time"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/feature/deliver/ident"
 	"github.com/stelelog/stele/internal/feature/kv/kvstate"
 	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/internal/since"
+	"github.com/stelelog/stele/raftlog"
 )
 
 // defaultHandledTTL is the default of Config.HandledTTL.
 const defaultHandledTTL = 30 * 24 * time.Hour
 
-// Worker returns a handler for a queue that commits the changes of f exactly once for each job. It runs f in
-// [Store.Transact], so f may be called again, and its other effects may repeat. If f fails, the job fails.
+var errSecondHandler = raftlog.Refused(errors.New("kv: another Store.Worker or Store.Consumer of this store has handled the job, " +
+	"so this one would never run: call Store.Once with a step of its own for each change"))
+
+// Worker returns a handler for a queue whose jobs change only the store. Unless the job has been handled, the handler
+// calls [Store.Once] with the empty step and f, and fails if f does. A conflict repeats f, so a handler that calls another
+// service must use Once itself.
 //
-// The commit also writes a key under "_stele/handled/", which expires after Config.HandledTTL. For that long, the
-// handler succeeds without calling f if it gets the job again: after a crash, from an attempt that overlaps, from
-// a redrive, after a restore, or from Queue.Replay. Each queue has keys of its own, so another queue can do the jobs
-// again. If f adds no op, no key is written.
+// A job can have only one Worker in a store, and a second one returns an error.
 //
-// A job has one such key in a store, so pass it to only one Worker of that store. Listings and watches show these
-// keys only if their prefix begins with "_stele/". The handler needs cluster version 12.
+// The handler needs cluster version 12. Below version 13, it marks each job with a key that expires after
+// Config.HandledTTL.
 func (s *Store) Worker(f func(ctx context.Context, tx *Tx, job stele.QueueMessage) error) func(context.Context, stele.QueueMessage) error {
-	return func(ctx context.Context, job stele.QueueMessage) error {
-		if f == nil {
-			return invalid.Field("f", "nil", "a function")
-		}
-
-		return s.handleOnce(ctx, job.Internals(), func(ctx context.Context, tx *Tx) error { return f(ctx, tx, job) })
-	}
+	return handlerOf(s, f)
 }
 
-// Consumer is like [Store.Worker] for the records of a consumer group. A group that is moved back also passes
-// over the records that it has handled within Config.HandledTTL. To handle them again, use another group.
+// Consumer is like [Store.Worker] for the records of a consumer group. Each group has marks of its own, even one that
+// reads the dead letters of another. A group that is moved back passes over the records that it has handled.
 func (s *Store) Consumer(f func(ctx context.Context, tx *Tx, r stele.ConsumerRecord) error) func(context.Context, stele.ConsumerRecord) error {
-	return func(ctx context.Context, r stele.ConsumerRecord) error {
+	return handlerOf(s, f)
+}
+
+func handlerOf[J Job](s *Store, f func(context.Context, *Tx, J) error) func(context.Context, J) error {
+	self := rand.Uint64()
+	return func(ctx context.Context, job J) error {
 		if f == nil {
 			return invalid.Field("f", "nil", "a function")
 		}
-
-		return s.handleOnce(ctx, r.Internals(), func(ctx context.Context, tx *Tx) error { return f(ctx, tx, r) })
-	}
-}
-
-// handleOnce commits the ops of f together with a key, unless that exists.
-func (s *Store) handleOnce(ctx context.Context, d ident.Delivery, f func(context.Context, *Tx) error) error {
-	if d.Source == nil {
-		return invalid.Field("job", "one that no queue or group has delivered", "the handler's argument, or a result of topictest.Job")
-	}
-	key := keyOf(d)
-
-	// An older member would show the key in listings, and redrive a job without its first offset.
-	if err := s.require(ctx, "the handler of Store.Worker or Store.Consumer", since.StoreRecords); err != nil {
-		return err
-	}
-
-	_, err := s.Transact(ctx, func(ctx context.Context, tx *Tx) error {
-		// The read is also the condition that lets only one of two attempts commit.
-		if _, err := tx.Get(ctx, key); err != ErrNotFound {
+		d, err := deliveryOf(job)
+		if err != nil {
 			return err
 		}
 
-		err := f(ctx, tx)
-		if len(tx.ops) > 0 {
-			tx.Add(Put(key, nil).WithTTL(s.handledTTL))
+		store := ident.Store{Cluster: s.id.cluster, Topic: s.id.topic}
+		if d.Attempt.FinishedByOther(store, self) {
+			return errSecondHandler
+		}
+
+		err = s.handleOnce(ctx, job, func(ctx context.Context, tx *Tx) error { return f(ctx, tx, job) })
+		if err == nil {
+			d.Attempt.Finish(store, self)
+		}
+		return err
+	}
+}
+
+// handleOnce does the empty step of a job, with the marks of the cluster's version.
+func (s *Store) handleOnce(ctx context.Context, job Job, f func(context.Context, *Tx) error) error {
+	const call = "the handler of Store.Worker or Store.Consumer"
+
+	// An older member would show the key in listings, and redrive a job without its first offset.
+	if err := s.requireFor(ctx, call, job.Internals(), since.StoreRecords); err != nil {
+		return err
+	}
+
+	// The store refuses an expiring key if the version has risen, which this node may not know yet.
+	if s.meta.ClusterVersion() < since.LastingMarks {
+		if err := s.handleWithKey(ctx, job.Internals(), f); err != errMalformed {
+			return err
+		}
+	}
+
+	t, err := s.taskOf(ctx, call, job, "")
+	if err != nil {
+		return err
+	}
+	if done, err := s.isDone(ctx, t); done || err != nil {
+		return err
+	}
+	t.run = f
+	return s.commitOne(ctx, t)
+}
+
+// handleWithKey is handleOnce below cluster version 13.
+func (s *Store) handleWithKey(ctx context.Context, d ident.Delivery, f func(context.Context, *Tx) error) error {
+	key := expiringKey(d)
+	_, err := s.Transact(ctx, func(ctx context.Context, tx *Tx) error {
+		if done, err := s.hasKey(ctx, key); done || err != nil {
+			return err
+		}
+
+		counts, err := s.runTask(ctx, tx, task{watch: d.Watch, run: f})
+		if counts {
+			tx.Add(Put(key, nil).If(0).WithTTL(s.handledTTL)) // only one of two attempts commits
 		}
 		return err
 	})
+
+	if conflict, ok := errors.AsType[*ConflictError](err); ok && conflict.Key == key {
+		return nil
+	}
+
+	// As in commitOne, the job may fail only because an attempt that overlaps has done it.
+	if err != nil && err != errMalformed && !errors.Is(err, raftlog.ErrRetry) {
+		if done, _ := s.hasKey(ctx, key); done {
+			return nil
+		}
+	}
 	return err
 }
 
-// keyOf returns the key that marks d as handled. It is stored, so it must never change:
-//
-//	_stele/handled/ | digest of kind, name and topic | / | partition | / | offset | / | digest of timestamp, key and value
-//
-// Numbers are hexadecimal, and the offset has 12 digits or more, so that new keys are written side by side. A digest is
-// the first 9 bytes of a SHA-256, in base64url. Its input has each number as a uvarint, and each string after its length.
-//
-// The second digest tells apart two records that have had the same offset, because the topic was restored or recovered.
-func keyOf(d ident.Delivery) string {
-	digest := func(sum [sha256.Size]byte) string { return base64.RawURLEncoding.EncodeToString(sum[:9]) }
-
-	from := d.Source
-	reader := codec.AppendBytes(codec.AppendBytes(codec.AppendBytes(nil, string(from.Kind)), from.Name), from.Topic[:])
-	return fmt.Sprintf("%s%s/%x/%012x/%s", kvstate.HandledPrefix,
-		digest(sha256.Sum256(reader)), from.Partition.Index, int64(d.FirstOffset()), digest(ident.ContentDigest(&d.Record)))
+// hasKey lists the key, because a replica that knows of version 13 would take a Get for that of an old worker.
+func (s *Store) hasKey(ctx context.Context, key string) (bool, error) {
+	r, err := s.query(ctx, kvstate.Request{Type: kvstate.RequestListKeys, First: key, End: key + "\x00", Limit: 1}, false)
+	return len(r.Items) > 0, err
 }

@@ -114,7 +114,7 @@ func TestARedrivenJobKeepsItsIdentity(t *testing.T) {
 	})
 }
 
-func TestTheKeysOfHandledRecordsNeverChange(t *testing.T) {
+func TestTheExpiringKeysOfHandledRecordsNeverChange(t *testing.T) {
 	runService(t, 1, func(s *service) {
 		var r stele.ConsumerRecord
 		group.Internals(&r).Source = &ident.Source{Reader: ident.NewReader(ident.Group, "", [16]byte{}, "events"), Partition: ext.Partition{Index: 10}}
@@ -127,7 +127,7 @@ func TestTheKeysOfHandledRecordsNeverChange(t *testing.T) {
 
 		s.NoError(handle(s.Ctx, r))
 		s.Equal([]string{"_stele/handled/Zmi1X8zrN0-3/a/0000000000ff/QaoD05IJHJY6="}, s.store.all("_stele/handled/"))
-	})
+	}, atVersion12)
 }
 
 func TestAnOffsetThatIsUsedAgainIsAnotherJob(t *testing.T) {
@@ -146,7 +146,7 @@ func TestAnOffsetThatIsUsedAgainIsAnotherJob(t *testing.T) {
 	})
 }
 
-func TestARecordOfAGroupChangesStateOnceAndLeavesNoKey(t *testing.T) {
+func TestARecordOfAGroupChangesStateOnceAndLeavesNoKeyAtVersion12(t *testing.T) {
 	runService(t, 1, func(s *service) {
 		store := open(s.store.t, s.Current(), kv.Config{HandledTTL: time.Minute})
 		handle := store.Consumer(func(ctx context.Context, tx *kv.Tx, _ stele.ConsumerRecord) error {
@@ -169,7 +169,7 @@ func TestARecordOfAGroupChangesStateOnceAndLeavesNoKey(t *testing.T) {
 
 		time.Sleep(time.Minute + time.Second)
 		s.Empty(store.all("_stele/"))
-	})
+	}, atVersion12)
 }
 
 func TestEachLetterIsAJobOfItsOwnForAQueueOfTheSameName(t *testing.T) {

@@ -212,6 +212,12 @@ func (tx *Tx) end() {
 	tx.waiting.stopAll()
 }
 
+func (tx *Tx) opCount() int {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	return len(tx.ops)
+}
+
 func (tx *Tx) hasEnded() bool {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()

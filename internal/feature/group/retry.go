@@ -97,7 +97,7 @@ func (d *dispatcher) judge(t *task, cause error) failure {
 	f.delay = backoff.Attempt(t.attempts+1, d.cfg.RetryDelay, d.cfg.MaxRetryDelay, d.service.env.Rand())
 	excused := d.service.source.Stop().Reason() != nil
 	d.site.Run(func() { // the error's methods are the host's code
-		excused = excused || errors.Is(cause, topic.ErrDraining)
+		excused = excused || errors.Is(cause, topic.ErrDraining) || d.awaitsUpgrade(&t.record, cause)
 		f.permanent = errors.Is(cause, deadletter.ErrPermanent)
 		if p, ok := errors.AsType[deadletter.Postponement](cause); ok && !f.permanent {
 			f.delay, f.snoozed = p.Postpone()
@@ -107,7 +107,7 @@ func (d *dispatcher) judge(t *task, cause error) failure {
 
 	switch {
 	case f.snoozed:
-	case excused: // the stop of a node may have caused the error, so it uses up no attempt
+	case excused: // the stop of a node or an unfinished upgrade may have caused the error, so it uses up no attempt
 		f.permanent = false
 		f.delay = max(f.delay, ext.MinExcusedDelay)
 	default:
@@ -115,6 +115,11 @@ func (d *dispatcher) judge(t *task, cause error) failure {
 	}
 	f.attempts = t.attempts
 	return f
+}
+
+// awaitsUpgrade calls deadletter.AwaitsUpgrade for the handler of r.
+func (run runner) awaitsUpgrade(r *Record, cause error) bool {
+	return deadletter.AwaitsUpgrade(cause, run.service.env.Problems, problem.Subject{Topic: r.Topic, Group: run.cfg.Group})
 }
 
 // postpone takes over a task whose call has ended, if it is to be retried or dead-lettered.

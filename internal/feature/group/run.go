@@ -4,7 +4,9 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/engine/batch"
+	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/internal/feature/deliver/ident"
 	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/internal/invalid"
@@ -57,6 +59,17 @@ type runner struct {
 func (run runner) call(ctx context.Context, r *Record) (processed bool, err error) {
 	run.service.records.Add(1)
 	timedOut, err := run.process(ctx, run.site, r, func(ctx context.Context) error { return run.handler(ctx, run.forHandler(r)) })
+
+	// Without retries, the error would end Run, and a program that exits could hold up the very rollout that it waits for.
+	early := false
+	if err != nil && !timedOut && !run.cfg.retries() {
+		run.site.Run(func() { early = run.awaitsUpgrade(r, err) })
+	}
+	if early {
+		_ = clock.Sleep(ctx, ext.MinExcusedDelay, nil) // the record is delivered again either way
+		return false, nil
+	}
+
 	if err != nil && (timedOut || claimOf(r).owned()) {
 		return false, recordFailed(r, err)
 	}

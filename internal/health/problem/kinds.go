@@ -98,6 +98,8 @@ var sections = []struct {
 		HandlerHung,
 		CallbackFailing,
 		DelayShortened,
+		HandlerNeedsUpgrade,
+		OldWorkerRefused,
 	}},
 	{heading: "Consumer groups", kinds: []*Kind{
 		RecordFailing,

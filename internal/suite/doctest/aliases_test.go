@@ -73,7 +73,8 @@ func TestAliasedConfigsNameTheirDeclaration(t *testing.T) {
 	require.NotZero(t, checked)
 }
 
-// methodLinks returns doc links to the exported methods of an alias, sorted by name.
+// methodLinks returns doc links to the exported methods of an alias, sorted by name. It leaves out Internals, which
+// is not for users.
 func methodLinks(alias *types.Alias) (links []string) {
 	named, ok := types.Unalias(alias).(*types.Named)
 	if !ok {
@@ -84,7 +85,7 @@ func methodLinks(alias *types.Alias) (links []string) {
 		receiver = types.NewPointer(named)
 	}
 	for method := range types.NewMethodSet(receiver).Methods() {
-		if m := method.Obj(); m.Exported() && !slices.Contains(standardMethods, m.Name()) {
+		if m := method.Obj(); m.Exported() && m.Name() != "Internals" && !slices.Contains(standardMethods, m.Name()) {
 			// A promoted method is documented on the type that declares it.
 			owner := types.TypeString(m.(*types.Func).Signature().Recv().Type(), (*types.Package).Name)
 			links = append(links, "["+strings.TrimPrefix(owner, "*")+"."+m.Name()+"]")

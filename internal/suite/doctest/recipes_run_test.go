@@ -13,6 +13,8 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/topic/kv"
+	"github.com/stelelog/stele/topic/topictest"
+	"github.com/stelelog/stele/topic/typed"
 )
 
 // A kitchen is one node in virtual time, with a store.
@@ -73,22 +75,55 @@ func TestRecipeOutbox(t *testing.T) {
 	})
 }
 
-func TestRecipeHandler(t *testing.T) {
-	cook(t, "charges events", func(k *kitchen) {
-		k.Write("charges", 0, feature.Words(`{"Account":"a","Cents":5} {"Account":"a","Cents":7}`)...)
+// A postOffice counts its calls.
+type postOffice int
+
+func (p *postOffice) Send(context.Context, []byte) ([]byte, error) {
+	*p++
+	return []byte("ok"), nil
+}
+
+func TestRecipeOutsideCall(t *testing.T) {
+	cook(t, "", func(k *kitchen) {
+		var sends postOffice
+		job := topictest.Job(stele.Record{Key: []byte("7")})
+		for range 2 {
+			require.NoError(k, sendInvoice(k.Ctx, k.store, &sends, job))
+		}
+		require.EqualValues(k, 1, sends)
+		require.Equal(k, "receipt/7=ok sent=1", k.keys(""))
+	})
+}
+
+func TestRecipeDecline(t *testing.T) {
+	cook(t, "charges declined", func(k *kitchen) {
+		k.Write("charges", 0, feature.Words(`{"Account":"a","Cents":100} {"Account":"a","Cents":-100}`)...)
 		q := k.queue("charges")
 		ctx, stop := context.WithCancel(k.Ctx)
 		stopped := make(chan error)
 		go func() { stopped <- runCharges(ctx, k.store, q) }()
 
-		k.Until("both are charged", func() bool { return k.keys("owed/") == "owed/a=12" })
+		k.Until("the deposit is booked", func() bool { return k.keys("") == "balance/a=100" })
 		require.NoError(k, q.Replay(k.Ctx, stele.FromStart()))
 		time.Sleep(5 * time.Second) // for any repeat to show
 		stop()
 		<-stopped
 
-		require.Equal(k, "owed/a=12", k.keys("owed/"))
-		require.Len(k, k.Read("events"), 2)
+		require.Equal(k, "balance/a=100", k.keys(""))
+		require.Equal(k, `{"Account":"a","Cents":100}`, k.Text("declined"))
+	})
+}
+
+func TestRecipeBatches(t *testing.T) {
+	cook(t, "charges", func(k *kitchen) {
+		k.Write("charges", 0, feature.Words(`{"Account":"a","Cents":5} {"Account":"a","Cents":7} broken`)...)
+		for range 2 {
+			consumer, err := k.Node(0).NewConsumer(k.Ctx, stele.ConsumerConfig{Group: "sums", Topics: []string{"charges"}})
+			require.NoError(k, err)
+			require.ErrorAs(k, sumCharges(k.Ctx, k.store, consumer), new(*typed.DecodeError))
+			require.NoError(k, consumer.Close(k.Ctx))
+			require.Equal(k, "total/a=12", k.keys(""))
+		}
 	})
 }
 

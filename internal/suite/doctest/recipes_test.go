@@ -33,19 +33,61 @@ type Charge struct {
 }
 
 var (
-	charges = typed.JSON[Charge]("charges", nil)
-	charged = typed.JSON("events", func(c Charge) string { return c.Account })
+	charges  = typed.JSON[Charge]("charges", nil)
+	declined = typed.JSON("declined", func(c Charge) string { return c.Account })
 )
 
+type Provider interface {
+	Send(ctx context.Context, invoice []byte) (receipt []byte, err error)
+}
+
+func sendInvoice(ctx context.Context, store *kv.Store, provider Provider, job stele.QueueMessage) error {
+	if done, err := store.Handled(ctx, job, "record"); done || err != nil {
+		return err
+	}
+
+	receipt, err := provider.Send(ctx, job.Value) // repeats only after a failure
+	if err != nil {
+		return err
+	}
+
+	return store.Once(ctx, job, "record", func(ctx context.Context, tx *kv.Tx) error {
+		return tx.Add(kv.Put("receipt/"+string(job.Key), receipt), kv.Add("sent", 1))
+	})
+}
+
 func runCharges(ctx context.Context, store *kv.Store, q *stele.Queue) error {
-	owed := typed.JSONStore[int64](store)
-	return q.Run(ctx, charges.StoreWorker(store, func(ctx context.Context, tx *kv.Tx, c Charge) error {
-		old, err := owed.GetIn(ctx, tx, "owed/"+c.Account)
-		if err != nil && !errors.Is(err, kv.ErrNotFound) {
+	return q.Run(ctx, charges.HandleJob(func(ctx context.Context, c Charge, job stele.QueueMessage) error {
+		err := store.Once(ctx, job, "book", func(ctx context.Context, tx *kv.Tx) error {
+			return tx.Add(kv.Add("balance/"+c.Account, -c.Cents).AtLeast(0))
+		})
+		if !errors.Is(err, kv.ErrBelowBound) {
 			return err
 		}
-		return errors.Join(owed.PutIn(tx, "owed/"+c.Account, old.Value+c.Cents), charged.ProduceIn(tx, c))
+
+		return store.Once(ctx, job, "book", func(ctx context.Context, tx *kv.Tx) error {
+			return declined.ProduceIn(tx, c)
+		})
 	}))
+}
+
+func sumCharges(ctx context.Context, store *kv.Store, consumer *stele.Consumer) error {
+	for {
+		records, err := consumer.Poll(ctx)
+		if err != nil {
+			return err
+		}
+
+		err = charges.OnceEach(ctx, store, records, "sum", func(ctx context.Context, tx *kv.Tx, c Charge) error {
+			return tx.Add(kv.Add("total/"+c.Account, c.Cents))
+		})
+		if err != nil {
+			return err // another Poll would pass over the rest
+		}
+		if err := consumer.Commit(ctx); err != nil && !errors.Is(err, stele.ErrRevoked) {
+			return err
+		}
+	}
 }
 
 func startTrial(ctx context.Context, store *kv.Store, user string) (kv.Revision, error) {

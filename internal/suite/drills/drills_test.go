@@ -65,6 +65,7 @@ var drills = slices.Concat(
 	removedJobDrills,
 	letterDrills,
 	delayDrills,
+	handlerDrills,
 	droppedDrills,
 	applicationDrills,
 	identityDrills,

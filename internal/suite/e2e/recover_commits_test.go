@@ -40,7 +40,7 @@ func withTailLoss(t *testing.T, loser string, test func(*tailLoss)) {
 	testcluster.Run(t, testcluster.Options{Nodes: 4, NoMetadataHashes: true}, func(c *testcluster.Cluster) {
 		c.StartAll()
 		l := &tailLoss{Fixture: feature.On(c.T, c.Node(0)), cluster: c}
-		l.OK(c.Node(0).Internals().Await(l.Ctx, "test", since.StoreRecords))
+		l.OK(c.Node(0).Internals().Await(l.Ctx, "test", since.LastingMarks))
 
 		replicas := map[string]uint32{shopTopic: 4, "events": 4, "jobs": 4}
 		replicas[loser] = 3
@@ -240,5 +240,16 @@ func TestRecoveryTakesTheTailOfAQueue(t *testing.T) {
 		require.Equal(l, "a d", l.workOff())
 		require.Equal(l, "a b d", l.charged())
 		require.Equal(l, "a b c d", l.keys())
+
+		// Both jobs keep their eras when the topic is restored.
+		var file bytes.Buffer
+		l.OK(backup.Write(l.Ctx, l.Current(), &file, backup.Config{Topics: []string{"jobs"}}))
+		require.NoError(l, l.Current().DeleteTopic(l.Ctx, "jobs"))
+		l.OK(backup.Restore(l.Ctx, l.Current(), backup.RestoreConfig{Replicas: 1}, &file))
+		l.open()
+		require.NoError(l, l.jobs.Replay(l.Ctx, stele.FromStart()))
+		l.commit("e", "jobs")
+		require.Equal(l, "a d e", l.workOff())
+		require.Equal(l, "a b d e", l.charged())
 	})
 }

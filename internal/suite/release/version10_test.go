@@ -33,10 +33,12 @@ func checkVersion10(ctx context.Context, t *testing.T, node *stele.Node, dir str
 		want[i].Headers = append(want[i].Headers, stele.Header{Key: "stele-mirror-source", Value: []byte("device")})
 	}
 
-	// Only the records that this build has copied have the header that prevents circles.
+	// Only the records that this build has copied have the headers that prevent circles and repeats.
 	got := readAll(ctx, t, node, MirroredTopic)[0]
 	for i := range got {
-		got[i].Headers = slices.DeleteFunc(got[i].Headers, func(h stele.Header) bool { return h.Key == "stele-mirror-via" })
+		got[i].Headers = slices.DeleteFunc(got[i].Headers, func(h stele.Header) bool {
+			return h.Key == "stele-mirror-via" || h.Key == "stele-first-offset"
+		})
 	}
 	require.Equal(t, want, got)
 }

@@ -1,8 +1,9 @@
 // Package bank is a workload that changes keys, events, jobs and timers in one commit, with an audit of the result.
 //
 // A transfer moves an amount between two accounts. Its commit also produces an event, enqueues a job, and sets or
-// cancels a timer. Workers handle the jobs and a group handles the events and timers, and each counts its calls in
-// the store. A test records its transfers in a [History], and compares that with the [Books] at the end.
+// cancels a timer. Workers handle the jobs with Once, one group handles the events with OnceEach, and another the
+// timers with Store.Consumer. Each counts its calls in the store.
+// A test records its transfers in a [History], and compares that with the [Books] at the end.
 package bank
 
 import (
@@ -26,7 +27,7 @@ const (
 )
 
 const (
-	// name is that of the store, the queue and the group.
+	// name is that of the store and the queue. Each group has the name of its topic.
 	name = "bank"
 	// accounts is small, so that transactions conflict.
 	accounts = 8
@@ -49,7 +50,7 @@ type Flaw string
 const (
 	Flawless      Flaw = ""
 	SecondCall    Flaw = "second-call"    // the event has a commit of its own
-	PlainHandlers Flaw = "plain-handlers" // handlers use Transact in place of Worker and Consumer
+	PlainHandlers Flaw = "plain-handlers" // handlers use Transact and leave no marks
 )
 
 // Set implements flag.Value.
@@ -73,8 +74,7 @@ type Bank struct {
 
 // Open creates the store and the queue, unless they exist.
 func Open(ctx context.Context, n *stele.Node, flaw Flaw) (*Bank, error) {
-	// A test may set the clocks ahead by years, which must not end the promise of the handlers.
-	store, err := kv.Open(ctx, n, name, kv.Config{HandledTTL: kv.MaxTTL})
+	store, err := kv.Open(ctx, n, name, kv.Config{})
 	if err != nil {
 		return nil, err
 	}

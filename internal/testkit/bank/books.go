@@ -62,14 +62,16 @@ func (b *Bank) checkIdle(ctx context.Context) error {
 		return fmt.Errorf("the queue is busy: %+v", queue)
 	}
 
-	group, err := b.node.DescribeGroup(ctx, name)
-	if err != nil {
-		return err
-	}
-	for _, p := range group.Partitions {
-		// The lag would be 0 for a partition that is unavailable.
-		if p.End == stele.NoOffset || max(p.Offset, 0) < p.End {
-			return fmt.Errorf("the group is busy: %+v", p)
+	for _, topic := range []string{Events, Timers} {
+		group, err := b.node.DescribeGroup(ctx, topic)
+		if err != nil {
+			return err
+		}
+		for _, p := range group.Partitions {
+			// The lag would be 0 for a partition that is unavailable.
+			if p.End == stele.NoOffset || max(p.Offset, 0) < p.End {
+				return fmt.Errorf("the group is busy: %+v", p)
+			}
 		}
 	}
 	return nil

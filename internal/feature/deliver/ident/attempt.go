@@ -13,14 +13,20 @@ type Attempt struct {
 	finished atomic.Pointer[[]finish]
 }
 
+// A Store identifies a key-value store among all clusters.
+type Store struct {
+	Cluster storage.ClusterID
+	Topic   string
+}
+
 // A finish says which handler has done a job's unnamed step in a store.
 type finish struct {
-	store   storage.Incarnation
+	store   Store
 	handler uint64
 }
 
 // FinishedByOther reports whether a handler other than the given one has called Finish for a store. a may be nil.
-func (a *Attempt) FinishedByOther(store storage.Incarnation, handler uint64) bool {
+func (a *Attempt) FinishedByOther(store Store, handler uint64) bool {
 	if a == nil {
 		return false
 	}
@@ -29,7 +35,7 @@ func (a *Attempt) FinishedByOther(store storage.Incarnation, handler uint64) boo
 }
 
 // Finish notes that a handler has done the job's unnamed step in a store, or found it done. a may be nil.
-func (a *Attempt) Finish(store storage.Incarnation, handler uint64) {
+func (a *Attempt) Finish(store Store, handler uint64) {
 	for a != nil {
 		old := a.finished.Load()
 		all := []finish{{store, handler}}

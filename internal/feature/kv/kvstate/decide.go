@@ -31,6 +31,8 @@ func checkArguments(d *codec.Decoder, c Command) {
 			continue
 		case ActionAdd:
 			_, err = DecodeAddition(op.Value)
+		case ActionMark:
+			_, err = decodeMarks(op)
 		case ActionCheckRange:
 			var r Range
 			r, err = decodeRange(op.Value)
@@ -50,12 +52,20 @@ func checkArguments(d *codec.Decoder, c Command) {
 // decide returns the response to a commit whose versions are cached. With StatusOK, the value of each op is then
 // the one to store. It writes nothing.
 func (s *store) decide(ops []Op) (Response, error) {
+	if s.comesTooLate(ops) {
+		return Response{Status: StatusMalformed}, nil // the only refusal after which release 0.14.0 does not try again
+	}
 	if !slices.ContainsFunc(ops, ofVersion13) {
 		return s.check(nil, ops) // it saves the hand-over to the database's goroutine
 	}
 
-	// Conditions come first, so that a transaction with outdated reads is repeated and not refused.
 	return pebblestore.Update(s.DB, func(b *pebblestore.Batch) (Response, error) {
+		// Marks come first, because the first commit of a job can make the conditions of its second fail.
+		if r, err := resolveMarks(b, ops); err != nil || r.Status != StatusOK {
+			return r, err
+		}
+
+		// Conditions precede additions, so that a transaction with outdated reads is repeated and not refused.
 		if r, err := s.check(b, ops); err != nil || r.Status != StatusOK {
 			return r, err
 		}

@@ -34,11 +34,12 @@ const (
 	maxExtraExpiries = 1024
 )
 
-// Run proposes the expiry of keys and of the history when it is due. It also runs the guest, once that is used.
+// Run proposes the expiry of keys, marks and the history when it is due. It also runs the guest, once that is used.
 func (s *store) Run(ctx context.Context) {
 	var running sync.WaitGroup
 	defer running.Wait()
 	running.Go(func() { s.ageHistory(ctx) })
+	running.Go(func() { s.sweepMarks(ctx) })
 	startGuest := sync.OnceFunc(func() { running.Go(func() { s.guest.Load().Run(ctx) }) })
 
 	overdue := s.env.Problems.Track(problem.ExpiryLate)

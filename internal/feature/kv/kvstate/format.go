@@ -85,6 +85,8 @@ const (
 	ActionAdd
 	// ActionCheckRange is the condition that a Range is unchanged. Its Key only names a line of turns.go.
 	ActionCheckRange
+	// ActionMark adds marks to the set in Key, and has no change; see marks.go.
+	ActionMark
 )
 
 // An Op is a part of an atomic change.
@@ -414,6 +416,8 @@ const (
 	StatusNotInteger
 	StatusOverflow
 	StatusBelowBound
+
+	StatusHandled // the store has one of the marks of an ActionMark already
 
 	statusEnd // not a status
 )

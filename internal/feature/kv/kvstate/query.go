@@ -52,9 +52,15 @@ func (s *store) answer(ctx context.Context, q Request) (r Response, err error) {
 	case RequestWatch:
 		r, err = s.watch(ctx, q)
 	case RequestGet:
-		r, err = readKey(s.DB, q)
+		if err = s.refuseOldWorker(q.First); err == nil {
+			r, err = readKey(s.DB, q)
+		}
 		flagged = s.turns.claimed(q.First)
 	case RequestGetMany:
+		// A batch of several callers is then read key by key, so that only the old worker is refused.
+		if slices.ContainsFunc(q.Keys, s.isOfOldWorker) {
+			return Response{Status: StatusMore}, nil
+		}
 		r, err = pebblestore.Lookup(s.DB, func(r *pebblestore.Reader) (Response, error) { return readKeys(r, q) })
 		flagged = s.turns.claimed(q.Keys...)
 	case RequestTurn:

@@ -312,7 +312,7 @@ func (t *change) write(w pebblestore.Writer, ops []Op) {
 	t.s.noteVersion(w, ops)
 
 	for _, op := range ops {
-		if !op.Writes() {
+		if !op.Writes() && op.Action != ActionMark {
 			continue
 		}
 
@@ -365,6 +365,12 @@ func (t *change) put(op Op, expiry int64) {
 
 	t.set(itemKey(op.Key), func(b []byte) []byte { return appendItem(b, it) })
 	t.s.versions.update(op.Key, keyVersion{it.Revision, it.Expiry})
+
+	// Each job would copy its whole set to the history.
+	if op.Action == ActionMark {
+		m.reach(t.revision)
+		return
+	}
 
 	// Only the history needs the key within the item.
 	it.Key = op.Key
