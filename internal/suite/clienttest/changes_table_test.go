@@ -14,6 +14,7 @@ import (
 	"github.com/stelelog/stele/topic/kv"
 	"github.com/stelelog/stele/topic/lease"
 	"github.com/stelelog/stele/topic/service"
+	"github.com/stelelog/stele/topic/topictest"
 )
 
 // notCrossed lists the methods that have no row of their own, by reason.
@@ -25,12 +26,13 @@ var notCrossed = map[string]string{
 		Queue.WaitingLetters Queue.CountLetters Store.Get Store.GetMany Store.Revision Store.List Store.All Store.Watch
 		Store.WatchKey Store.Follow Store.Wait Set.All Set.Holder Set.Watch Scheduler.All Scheduler.Get Scheduler.Status Replica.Read
 		Replica.ReadLocal Leader.Read typed.Store.Get typed.Store.GetIn typed.Store.List typed.Store.All
-		typed.Store.GetManyIn typed.Store.ListIn
+		typed.Store.GetManyIn typed.Store.ListIn Store.Handled
 		archive.Describe archive.WaitFirstPoint mirror.Sources`,
 	"they end or change something of their own node": `Node.Close Node.Shutdown Node.WaitToStop Node.ReclaimQuarantined
 		Producer.Close Transactor.Close Tx.Produce Tx.ProduceTo typed.Topic.Add Service.Stop Service.UntilStop Replica.Close kafka.Serve`,
-	"they are part of another row": `Node.NewConsumer Consumer.Close Replica.Lead state.Open service.Start archive.Start`,
-	"it changes only the bucket":   `archive.DeleteHistory`,
+	"they are part of another row": `Node.NewConsumer Consumer.Close Replica.Lead state.Open service.Start archive.Start
+		typed.Topic.OnceEach`,
+	"it changes only the bucket": `archive.DeleteHistory`,
 }
 
 func changes() []change {
@@ -692,6 +694,25 @@ func storeChanges() []change {
 			},
 			done: func(w *trial) bool { return w.value() == "x" },
 			undo: (*trial).putOld,
+		},
+		{
+			name: "Store.Once",
+			do: func(w *trial, ctx context.Context, n *stele.Node) error {
+				return w.keys(n).Once(ctx, topictest.Job(record("x")), "count", func(_ context.Context, tx *kv.Tx) error {
+					return tx.Add(kv.Add(w.key, 1))
+				})
+			},
+			done: func(w *trial) bool { return w.value() == "1" },
+		},
+		{
+			name: "Store.OnceEach",
+			do: func(w *trial, ctx context.Context, n *stele.Node) error {
+				records := []stele.ConsumerRecord{topictest.ConsumerRecord(record("x")), topictest.ConsumerRecord(record("y"))}
+				return w.keys(n).OnceEach(ctx, records, "count", func(_ context.Context, tx *kv.Tx, _ stele.ConsumerRecord) error {
+					return tx.Add(kv.Add(w.key, 1))
+				})
+			},
+			done: func(w *trial) bool { return w.value() == "2" },
 		},
 		{
 			name: "Store.Modify",
