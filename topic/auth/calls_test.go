@@ -341,6 +341,12 @@ func storeCalls(ctx context.Context, n *stele.Node) []call {
 		{"kv.Consumer", "view kv:s, write kv:s", func() error {
 			return store.Consumer(func(ctx context.Context, tx *kv.Tx, _ stele.ConsumerRecord) error { return readAndWrite(ctx, tx) })(ctx, topictest.ConsumerRecord(record))
 		}},
+		{"kv.Once", "view kv:s, write kv:s", func() error { return store.Once(ctx, topictest.Job(record), "a", readAndWrite) }},
+		{"kv.OnceEach", "view kv:s, write kv:s", func() error {
+			records := []stele.ConsumerRecord{topictest.ConsumerRecord(record)}
+			return store.OnceEach(ctx, records, "a", func(ctx context.Context, tx *kv.Tx, _ stele.ConsumerRecord) error { return readAndWrite(ctx, tx) })
+		}},
+		{"kv.Handled", "view kv:s", func() error { return errOf(store.Handled(ctx, topictest.Job(record), "a")) }},
 		{"kv.Delete", "write kv:s", func() error { return store.Delete(ctx, "d") }},
 		{"kv.DeletePrefix", "write kv:s", func() error { return errOf(store.DeletePrefix(ctx, "m")) }},
 		{"lease.Open", "create lease:s", func() (err error) { leases, err = lease.Open(ctx, n, "s", lease.Config{}); return err }},

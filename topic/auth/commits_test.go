@@ -82,6 +82,24 @@ func (w *writer) keys(prefix string) (all []string) {
 	return all
 }
 
+// A store asks the job's partition for its eras.
+func TestTheRightsOfAWorkerSufficeToMarkItsJob(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		c := start(t, setup{}, 1)
+		c.Create("emails", stele.TopicConfig{})
+		c.OK(c.nodes[0].EnsureQueue(c.Ctx, "emails", "sender", stele.QueueConfig{}))
+		c.OK(kv.Open(c.Ctx, c.nodes[0], "s", kv.Config{}))
+		c.Write("emails", 0, stele.Record{})
+		c.rules("worker queue:emails/sender read\nworker store:s view,write")
+
+		client := c.connect(c.config("worker"))
+		job := must(must(client.OpenQueue(c.Ctx, "emails", "sender")).Receive(c.Ctx, 1))[0]
+		require.NoError(t, must(kv.Open(c.Ctx, client, "s", kv.Config{})).Once(c.Ctx, job, "count", func(_ context.Context, tx *kv.Tx) error {
+			return tx.Add(kv.Add("sent", 1))
+		}))
+	})
+}
+
 // The sum would show the key's value.
 func TestAnAdditionNeedsTheRightToRead(t *testing.T) {
 	withWriter(t, 1, func(w *writer) {

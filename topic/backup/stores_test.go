@@ -189,7 +189,7 @@ func TestAJobIsHandledDuringTheCut(t *testing.T) {
 					}
 					source.workOff("jobs")
 				})
-				require.Equal(t, since.NewestStoreCommands, versionOf(t, billingTopic, file))
+				require.Equal(t, since.LastingMarks, versionOf(t, billingTopic, file))
 
 				require.NoError(t, target.restore(RestoreConfig{}, file))
 				target.workOff("jobs")
