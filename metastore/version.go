@@ -2,6 +2,8 @@ package metastore
 
 import (
 	"context"
+
+	"github.com/stelelog/stele/raftlog"
 )
 
 // The cluster version determines which commands may be proposed, and therefore which builds can
@@ -127,6 +129,12 @@ func (c setVersion) apply(t *tx) (any, error) {
 func (s *Store) ClusterVersion() (version uint64) {
 	s.machine.read(func(c *catalog) { version = c.cluster.Version })
 	return version
+}
+
+// ClusterID returns the ID of the cluster, or zero if this node has no state yet.
+func (s *Store) ClusterID() (id raftlog.ClusterID) {
+	s.machine.read(func(c *catalog) { id = c.cluster.ID })
+	return id
 }
 
 // NewestApplied returns the newest command type ever applied. A build that does not support it

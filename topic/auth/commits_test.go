@@ -101,14 +101,14 @@ func TestTheRightsOfAWorkerSufficeToMarkItsJob(t *testing.T) {
 }
 
 // The sum would show the key's value.
-func TestAnAdditionNeedsTheRightToRead(t *testing.T) {
+func TestAnAdditionNeedsTheRightToView(t *testing.T) {
 	withWriter(t, 1, func(w *writer) {
 		var denied *stele.DeniedError
 		require.ErrorAs(t, errOf(w.store.Commit(w.Ctx, kv.Add("n", 1))), &denied)
-		require.Equal(t, auth.Read, denied.Access.Operation)
+		require.Equal(t, "read kv:s", describe(denied.Access))
 		require.Empty(t, w.keys(""))
 
-		w.rules("worker store:s read,write")
+		w.rules("worker store:s view,write")
 		w.Until("the addition is allowed", func() bool { return errOf(w.store.Commit(w.Ctx, kv.Add("n", 1))) == nil })
 	})
 }

@@ -16,7 +16,7 @@ import (
 // A commit adds once, also through leader changes. But if you repeat it after the outcome Unknown, it may add twice.
 // To make that safe, let it also create a key for the request with If(0).
 //
-// Add needs cluster version 13. A client needs the right to read the store, as well as to write it.
+// Add needs cluster version 13. A client needs the right to view the store, as well as to write it.
 func Add(key string, n int64) Op {
 	addition := kvstate.Addition{By: n, Least: math.MinInt64}
 	return Op{op: kvstate.Op{Action: kvstate.ActionAdd, Key: key, Value: addition.Encode()}}
@@ -36,6 +36,8 @@ func (o Op) AtLeast(least int64) Op {
 
 // Into returns an [Add] that stores the key's new value in *sum, before the call that commits it returns nil. In a
 // transaction, that is after the function has returned. Without a successful commit, *sum is not changed.
+//
+// [Store.Once] refuses it, because a job that comes again commits nothing, and would go on without the sum.
 func (o Op) Into(sum *int64) Op {
 	if !o.adds() {
 		return o.notAnAdd("Into")

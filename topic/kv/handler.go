@@ -17,9 +17,6 @@ import (
 // defaultHandledTTL is the default of Config.HandledTTL.
 const defaultHandledTTL = 30 * 24 * time.Hour
 
-var errSecondHandler = raftlog.Refused(errors.New("kv: another Store.Worker or Store.Consumer of this store has handled the job, " +
-	"so this one would never run: call Store.Once with a step of its own for each change"))
-
 // Worker returns a handler for a queue whose jobs change only the store. Unless the job has been handled, the handler
 // calls [Store.Once] with the empty step and f, and fails if f does. A conflict repeats f, so a handler that calls another
 // service must use Once itself.
@@ -49,16 +46,9 @@ func handlerOf[J Job](s *Store, f func(context.Context, *Tx, J) error) func(cont
 			return err
 		}
 
-		store := ident.Store{Cluster: s.id.cluster, Topic: s.id.topic}
-		if d.Attempt.FinishedByOther(store, self) {
-			return errSecondHandler
-		}
-
-		err = s.handleOnce(ctx, job, func(ctx context.Context, tx *Tx) error { return f(ctx, tx, job) })
-		if err == nil {
-			d.Attempt.Finish(store, self)
-		}
-		return err
+		return s.alone(d, "", self, func() error {
+			return s.handleOnce(ctx, job, func(ctx context.Context, tx *Tx) error { return f(ctx, tx, job) })
+		})
 	}
 }
 

@@ -32,6 +32,9 @@ const (
 // errHandled refuses a commit with a mark that the store has already.
 var errHandled = raftlog.Refused(errors.New("kv: the job has been handled"))
 
+var errStepTaken = raftlog.Refused(errors.New("kv: the handler has done this step of the job already, so a second change would " +
+	"never be committed: call Store.Once with a step of its own for each change, or make them in one function"))
+
 // A task is one step of one job.
 type task struct {
 	mark  kvstate.Mark
@@ -74,7 +77,16 @@ func (s *Store) taskOf(ctx context.Context, call string, job Job, step string) (
 		return task{}, fmt.Errorf("kv: identify the job: %w", err)
 	}
 
+	// Another cluster can go back to an older disk without this store, or have clones, and no era shows that. So its jobs
+	// are known by their contents too. Each then has a set of its own, which must not stay forever.
+	var ttl time.Duration
+	if !d.IsFrom(s.id.cluster) {
+		id = id.WithContents(&d.Record)
+		ttl = s.handledTTL
+	}
+
 	t := task{mark: kvstate.MarkOf(id, step), watch: d.Watch}
+	t.mark.TTL = ttl.Milliseconds()
 	if step == "" {
 		t.mark.Expiring = expiringKey(d)
 	}
@@ -88,7 +100,7 @@ func (s *Store) requireFor(ctx context.Context, call string, d ident.Delivery, v
 	}
 
 	// Within a consumer's Run, a wait could exceed ProcessTimeout. Run waits between its calls instead.
-	inRun := d.Source.Kind == ident.Group && d.Attempt != nil
+	inRun := d.Source.Kind == ident.Group && d.Attempt.InRun()
 	if err := s.meta.Require(version); err == nil || inRun {
 		return err
 	}
@@ -96,6 +108,25 @@ func (s *Store) requireFor(ctx context.Context, call string, d ident.Delivery, v
 	ctx, cancel := clock.CancelAfter(ctx, versionWait)
 	defer cancel()
 	return s.require(ctx, call, version)
+}
+
+// alone calls do for a step of a delivery, unless another caller has done that step for the same delivery. do would then
+// be skipped in silence, although it is another change.
+func (s *Store) alone(d ident.Delivery, name string, caller uint64, do func() error) error {
+	step := ident.Step{Cluster: s.id.cluster, Store: s.id.topic, Name: name}
+	if d.Attempt.FinishedByOther(step, caller) {
+		return errStepTaken
+	}
+	if err := do(); err != nil {
+		return err
+	}
+
+	// Of two calls that overlap, only one has committed.
+	d.Attempt.Finish(step, caller)
+	if d.Attempt.FinishedByOther(step, caller) {
+		return errStepTaken
+	}
+	return nil
 }
 
 // runTask calls the function of a task, and reports whether the task is to be marked as done.
@@ -106,11 +137,17 @@ func (s *Store) runTask(ctx context.Context, tx *Tx, t task) (counts bool, err e
 		defer func() { counts = !end() && counts }()
 	}
 
-	before := tx.opCount()
+	before := len(tx.opsFrom(0))
 	err = t.run(ctx, tx)
+	added := tx.opsFrom(before)
+
+	if err == nil && slices.ContainsFunc(added, func(o Op) bool { return o.sum != nil }) {
+		return false, invalid.Field("an Op with Into", "in a step of a job, which commits nothing when the job comes again",
+			"Tx.Get after the Add, with the sum stored in a key or a record of the same commit")
+	}
 
 	_, postpones := errors.AsType[deadletter.Postponement](err)
-	if (postpones || errors.Is(err, deadletter.ErrPermanent)) && tx.opCount() > before {
+	if (postpones || errors.Is(err, deadletter.ErrPermanent)) && len(added) > 0 {
 		s.handle.WarnOnce("a handler has returned Snooze, RetryAfter or Permanent from a transaction, which drops its ops: " +
 			"to keep them, commit them with Store.Once, and return the verdict afterwards")
 	}

@@ -397,6 +397,7 @@ func TestJobsWaitForTheClusterVersionOfTheirHandler(t *testing.T) {
 		problems, err := s.Current().Problems(s.Ctx)
 		s.NoError(err)
 		s.Equal(3, strings.Count(fmt.Sprintf("%#v", problems), `"handler_needs_upgrade"`), "%+v", problems)
+		s.NotContains(fmt.Sprintf("%#v", problems), "record_failing", "its advice is to skip the record")
 		for _, stop := range stops {
 			s.NoError(stop())
 		}

@@ -4,6 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/feature/deliver/ident"
@@ -16,7 +19,8 @@ import (
 // maxBatchRuns is how often the transaction of several records may run before they are divided.
 const maxBatchRuns = 3
 
-var errContended = errors.New("kv: the batch keeps conflicting")
+// errDivide ends the transaction of several records, which are then committed in smaller batches.
+var errDivide = errors.New("kv: the batch must be divided")
 
 // A Job is a [stele.QueueMessage] or a [stele.ConsumerRecord], as a queue or a consumer has delivered it. For a unit
 // test, topictest.Job and topictest.ConsumerRecord make one.
@@ -30,18 +34,21 @@ type Job interface {
 // no other effects.
 //
 // The step is a constant of up to 64 bytes that names the change, such as "charge". A handler that makes several changes
-// gives each a step of its own. The empty step is that of [Store.Worker] and [Store.Consumer], so use it to convert such
+// gives each a step of its own: within one call of a handler by Run, a second Once of a step that is done returns an
+// error. The empty step is that of [Store.Worker] and [Store.Consumer], so use it to convert such
 // a handler.
 //
 // If f returns nil, the step is done, even without an op. Later calls for the job and the step then commit nothing and
 // return nil, whatever f returns. That holds permanently: after a crash, an attempt that overlaps, a snooze, a redrive, a
-// restore, a seek or a replay. To do a step again for all jobs, give it a new name.
+// restore, a seek or a replay. To do a step again for all jobs, give it a new name. A result that the handler needs afterwards
+// belongs in a key, because the variables that f sets may come from a run that was not committed.
 //
 // If f returns an error, or the store refuses an op, nothing is committed and the step is not done. So to save progress
 // and then snooze, let f return nil, and let the handler return the verdict. If f itself calls Snooze, Nack or Reject for
 // the job, its ops are committed but the step is not done. After the outcome Unknown, it is safe to call Once again.
 //
 // Each queue and group has steps of its own, but a group's dead letter shares the named steps of the record that failed.
+// The steps of a job from another cluster are remembered only for Config.HandledTTL.
 //
 // Once needs cluster version 13. Below that, it may wait for up to 30 s, and returns a *stele.ClusterVersionError. If the
 // handler returns or wraps that error, the job waits and loses no attempt.
@@ -55,6 +62,11 @@ func (s *Store) Once(ctx context.Context, job Job, step string, f func(ctx conte
 		return err
 	}
 	t.run = f
+
+	// After Receive, a program may be passing the message to its handler again.
+	if d := job.Internals(); d.Attempt.InRun() {
+		return s.alone(d, step, rand.Uint64(), func() error { return s.commitOne(ctx, t) })
+	}
 	return s.commitOne(ctx, t)
 }
 
@@ -146,7 +158,7 @@ func (s *Store) commitAll(ctx context.Context, tasks []task) (failed int, _ erro
 			if todo, err = s.notDone(ctx, todo); err != nil {
 				return batch[0].index, err
 			}
-		case refused: // the batch is too large or contended, or one of its tasks fails
+		case refused: // the batch is too large or contended, its tasks depend on each other, or one of them fails
 			size = len(batch) / 2
 		default:
 			return batch[0].index, err
@@ -163,14 +175,18 @@ func (s *Store) commitTogether(ctx context.Context, tasks []task) (refused bool,
 	_, err := s.Transact(ctx, func(ctx context.Context, tx *Tx) error {
 		// A batch that reads many keys could lose to other writers forever.
 		if runs++; runs > maxBatchRuns && len(tasks) > 1 {
-			refusal = errContended
+			refusal = errDivide
 			return refusal
 		}
 
 		marks := make([]kvstate.Mark, 0, len(tasks))
+		var earlier batchWrites
 		for _, t := range tasks {
 			var counts bool
-			if counts, refusal = s.runTask(ctx, tx, t); refusal != nil {
+			if counts, refusal = s.runTask(ctx, tx, t); refusal == nil && !earlier.add(tx) {
+				refusal = errDivide
+			}
+			if refusal != nil {
 				return refusal
 			}
 			if counts {
@@ -179,11 +195,37 @@ func (s *Store) commitTogether(ctx context.Context, tasks []task) (refused bool,
 		}
 
 		for _, op := range kvstate.MarkOps(marks) {
-			tx.Add(Op{op: op})
+			tx.Add(Op{op: op, ttl: time.Duration(op.TTL) * time.Millisecond})
 		}
 		return nil
 	})
 
 	unavailable := ctx.Err() != nil || errors.Is(err, raftlog.ErrRetry)
 	return err != nil && !unavailable && (refusal != nil || errors.Is(err, raftlog.ErrRefused)), err
+}
+
+// batchWrites has the keys that the earlier tasks of a batch have written. The zero value is ready.
+type batchWrites struct {
+	ops  int
+	keys map[string]bool
+}
+
+// add takes in the ops of the latest task. It returns false if one of them has a condition on a key that an earlier task
+// has written, because the store would compare that with the state before the whole batch.
+func (w *batchWrites) add(tx *Tx) bool {
+	ops := tx.opsFrom(w.ops)
+	w.ops += len(ops)
+	if slices.ContainsFunc(ops, func(o Op) bool { return o.op.Conditional && w.keys[o.op.Key] }) {
+		return false
+	}
+
+	if w.keys == nil {
+		w.keys = map[string]bool{}
+	}
+	for _, o := range ops {
+		if o.op.Writes() {
+			w.keys[o.op.Key] = true
+		}
+	}
+	return true
 }

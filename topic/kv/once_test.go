@@ -14,10 +14,12 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
+	"go.uber.org/zap"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/group"
 	"github.com/stelelog/stele/topic/kv"
@@ -222,6 +224,118 @@ func TestABatchIsDividedIfItKeepsLosingToAWriter(t *testing.T) {
 			return tx.Add(kv.Add("n", 1))
 		}))
 		s.Equal([]string{"n=64"}, s.store.all("n"))
+	})
+}
+
+func TestAConditionInABatchSeesTheRecordsBeforeIt(t *testing.T) {
+	runService(t, 1, func(s *service) {
+		s.Write("events", 0, make([]stele.Record, 4)...)
+		records := s.poll("totals", "events", 4)
+		voucher := s.store.put("voucher", "")
+
+		var failed *group.RecordError
+		s.ErrorAs(s.store.OnceEach(s.Ctx, records, "pay", func(_ context.Context, tx *kv.Tx, _ stele.ConsumerRecord) error {
+			return tx.Add(kv.Delete("voucher").If(voucher), kv.Add("paid", 10))
+		}), &failed)
+		s.EqualValues(1, failed.Offset)
+		s.Equal([]string{"paid=10"}, s.store.all(""))
+
+		// Conditions on other keys leave the batch whole.
+		runs := 0
+		s.NoError(s.store.OnceEach(s.Ctx, records, "charge", func(_ context.Context, tx *kv.Tx, _ stele.ConsumerRecord) error {
+			runs++
+			return tx.Add(kv.Check("frozen", 0), kv.Add("charged", 1))
+		}))
+		s.Equal(len(records), runs)
+	})
+}
+
+func TestAHandlerThatUsesAStepTwiceIsRefused(t *testing.T) {
+	runService(t, 1, func(s *service) {
+		q := s.queue("billing")
+		s.Write("jobs", 0, feature.Words("a")...)
+
+		results := make(chan error, 8)
+		defer s.background(func(ctx context.Context) error {
+			return q.Run(ctx, func(ctx context.Context, job stele.QueueMessage) error {
+				// A call that fails has not used the step.
+				err := s.store.Once(ctx, job, "credit", func(context.Context, *kv.Tx) error { return errors.New("declined") })
+				if err != nil {
+					err = s.store.Once(ctx, job, "credit", counting("ann"))
+				}
+				results <- err
+				results <- s.store.Once(ctx, job, "credit", counting("bob"))
+				results <- s.store.Once(ctx, job, "", counting("n/a"))
+				results <- s.charge()(ctx, job)
+				if job.Attempt == 1 {
+					return errors.New("down")
+				}
+				return nil
+			})
+		})()
+
+		for range 4 { // two steps in each of two attempts
+			s.NoError(<-results)
+			s.ErrorContains(<-results, "a step of its own")
+		}
+		s.Equal([]string{"ann=1", "n/a=1"}, s.store.all(""))
+	})
+}
+
+func TestAStepRefusesASumThatASecondDeliveryWouldLack(t *testing.T) {
+	runService(t, 1, func(s *service) {
+		var invoice int64
+		err := s.store.Once(s.Ctx, topictest.Job(stele.Record{}), "number", func(_ context.Context, tx *kv.Tx) error {
+			return tx.Add(kv.Add("invoices", 1).Into(&invoice))
+		})
+		s.ErrorAs(err, new(*stele.InvalidError))
+		s.Empty(s.store.all(""))
+	})
+}
+
+func TestAUnitTestCanDeliverItsJobAgain(t *testing.T) {
+	runService(t, 1, func(s *service) {
+		job := topictest.Job(stele.Record{Value: []byte("a")})
+		s.NoError(errors.Join(s.charge()(s.Ctx, job), s.charge()(s.Ctx, job)))
+		s.Equal([]string{"n/a=1"}, s.store.all(""))
+	})
+}
+
+func TestOnlyTheJobsOfAnotherClusterAreKnownByTheirContents(t *testing.T) {
+	runService(t, 1, func(s *service) {
+		boot := func(disk *simfs.FS) *feature.Fixture {
+			node, err := stele.Open(s.Ctx, stele.Config{Dir: "data", FS: disk, JournalBytes: 1 << 20, Logger: zap.NewNop()})
+			s.NoError(err)
+			s.Cleanup(node.Abort)
+			s.NoError(node.WaitReady(s.Ctx))
+			return feature.On(s.TB, node)
+		}
+
+		// Two devices are cloned from one disk, so their jobs have the same topic, era and offset.
+		disk := simfs.New(1)
+		first := boot(disk)
+		first.Create("jobs", stele.TopicConfig{})
+		for i, device := range []*feature.Fixture{first, boot(disk.Image(simfs.Kill))} {
+			q, err := device.Current().EnsureQueue(s.Ctx, "jobs", "billing", stele.QueueConfig{})
+			s.NoError(err)
+			device.Write("jobs", 0, stele.Record{Value: []byte{'a' + byte(i)}})
+
+			job, handle := s.take(q), s.charge()
+			s.NoError(errors.Join(handle(s.Ctx, job), handle(s.Ctx, job)))
+			device.Current().Abort()
+		}
+		s.Equal([]string{"n/a=1", "n/b=1"}, s.store.all(""))
+
+		// A client's job is of the same cluster, so its mark stays.
+		client := s.Connect()
+		q, err := client.EnsureQueue(s.Ctx, "jobs", "billing", stele.QueueConfig{})
+		s.NoError(err)
+		s.Write("jobs", 0, feature.Words("own")...)
+		s.NoError(s.charge()(s.Ctx, s.take(q)))
+		s.NoError(client.Close(s.Ctx))
+
+		s.stayOff(moreThanAMonth)
+		s.Len(s.store.all("_stele/"), 1)
 	})
 }
 

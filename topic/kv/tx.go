@@ -212,10 +212,11 @@ func (tx *Tx) end() {
 	tx.waiting.stopAll()
 }
 
-func (tx *Tx) opCount() int {
+// opsFrom returns the ops that were added after the first n. They must not be changed.
+func (tx *Tx) opsFrom(n int) []Op {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
-	return len(tx.ops)
+	return tx.ops[n:]
 }
 
 func (tx *Tx) hasEnded() bool {

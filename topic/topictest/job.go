@@ -16,7 +16,6 @@ import (
 func Job(r stele.Record) stele.QueueMessage {
 	job := stele.QueueMessage{Record: r, Attempt: 1}
 	queue.Internals(&job).Source = newSource(ident.Queue)
-	queue.Internals(&job).Attempt = new(ident.Attempt)
 	return job
 }
 

@@ -8,6 +8,7 @@ import (
 	"github.com/stelelog/stele/internal/feature/deliver/deadletter"
 	"github.com/stelelog/stele/internal/health/problem"
 	"github.com/stelelog/stele/internal/hostcall"
+	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 )
 
@@ -84,9 +85,10 @@ func (c *Consumer) reportSuccess(r *Record) {
 // reportFailure notes that the handler of r has returned an error.
 func (c *Consumer) reportFailure(site *hostcall.Site, r *Record, err error) {
 	text := "the handler failed"
-	snoozed := false
+	var snoozed, early bool
 	site.Run(func() { // the error's methods are the host's code
 		text = err.Error()
+		_, early = errors.AsType[*metastore.ClusterVersionError](err)
 		if p, ok := errors.AsType[deadletter.Postponement](err); ok && !errors.Is(err, deadletter.ErrPermanent) {
 			_, snoozed = p.Postpone()
 		}
@@ -98,7 +100,9 @@ func (c *Consumer) reportFailure(site *hostcall.Site, r *Record, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	failing := &claimOf(r).failing
-	if !snoozed || !c.cfg.retries() { // without retries, a snooze ends Run like any error
+
+	// Without retries, a snooze ends Run like any error. A wait for the cluster version has a problem of its own.
+	if waits := early || (snoozed && c.cfg.retries()); !waits {
 		failing.report(claimOf(r), problem.RecordFailing, r.Offset, errors.New(text))
 	} else if failing.at(r.Offset) {
 		failing.end()

@@ -80,6 +80,7 @@ func (run runner) call(ctx context.Context, r *Record) (processed bool, err erro
 func (run runner) forHandler(r *Record) Record {
 	own := *r
 	deliveryOf(&own).Attempt = new(ident.Attempt)
+	deliveryOf(&own).Attempt.BeginRun()
 	if run.cfg.retries() { // otherwise a failed record is read again
 		own.Record = batch.CloneRecord(r.Record)
 	}

@@ -1,49 +1,68 @@
 package ident
 
 import (
-	"slices"
-	"sync/atomic"
+	"sync"
 
 	"github.com/stelelog/stele/storage"
 )
 
-// An Attempt is shared by the copies of a message that one call of a handler has. The zero value is ready, and safe for
-// concurrent use.
+// An Attempt is shared by the copies of one delivered message. It remembers who has done which step, so that a second
+// change under the same step is refused instead of being skipped. The zero value is ready, and safe for concurrent use.
 type Attempt struct {
-	finished atomic.Pointer[[]finish]
+	mu       sync.Mutex
+	inRun    bool
+	finished map[Step]uint64 // by the number of the caller
 }
 
-// A Store identifies a key-value store among all clusters.
-type Store struct {
+// A Step is a step of a job in a key-value store of any cluster.
+type Step struct {
 	Cluster storage.ClusterID
-	Topic   string
+	Store   string
+	Name    string
 }
 
-// A finish says which handler has done a job's unnamed step in a store.
-type finish struct {
-	store   Store
-	handler uint64
+// BeginRun notes that the message is the argument of one call of a handler. a may be nil.
+func (a *Attempt) BeginRun() {
+	if a != nil {
+		a.mu.Lock()
+		defer a.mu.Unlock()
+		a.inRun = true
+	}
 }
 
-// FinishedByOther reports whether a handler other than the given one has called Finish for a store. a may be nil.
-func (a *Attempt) FinishedByOther(store Store, handler uint64) bool {
+// InRun reports whether BeginRun was called. a may be nil.
+func (a *Attempt) InRun() bool {
 	if a == nil {
 		return false
 	}
-	all := a.finished.Load()
-	return all != nil && slices.ContainsFunc(*all, func(f finish) bool { return f.store == store && f.handler != handler })
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.inRun
 }
 
-// Finish notes that a handler has done the job's unnamed step in a store, or found it done. a may be nil.
-func (a *Attempt) Finish(store Store, handler uint64) {
-	for a != nil {
-		old := a.finished.Load()
-		all := []finish{{store, handler}}
-		if old != nil {
-			all = append(all, *old...)
-		}
-		if slices.Contains(all[1:], all[0]) || a.finished.CompareAndSwap(old, &all) {
-			return
-		}
+// FinishedByOther reports whether another caller has finished a step. a may be nil.
+func (a *Attempt) FinishedByOther(step Step, caller uint64) bool {
+	if a == nil {
+		return false
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	first, finished := a.finished[step]
+	return finished && first != caller
+}
+
+// Finish notes that a caller has done a step, or found it done, unless another has. a may be nil.
+func (a *Attempt) Finish(step Step, caller uint64) {
+	if a == nil {
+		return
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+
+	if a.finished == nil {
+		a.finished = map[Step]uint64{}
+	}
+	if _, finished := a.finished[step]; !finished {
+		a.finished[step] = caller
 	}
 }

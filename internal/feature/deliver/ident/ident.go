@@ -130,8 +130,8 @@ func (d Delivery) ID(ctx context.Context) (ID, error) {
 	// A letter from below cluster version 13 names no era. If its offset has been reused, the letter may be that of a lost
 	// record, so only its contents can tell it from the record that is there now.
 	if d.Origins.Redriven() && first >= table[0].End {
-		sum := ContentDigest(&d.Record)
-		id.Era = era.ID(binary.LittleEndian.Uint64(sum[:]))
+		id.Era = 0
+		return id.WithContents(&d.Record), nil
 	}
 	return id, nil
 }
@@ -150,6 +150,18 @@ func (d Delivery) FirstOffset() storage.Offset {
 		return d.Origins.firstOffset
 	}
 	return d.Offset
+}
+
+// IsFrom reports whether a cluster has delivered the record. A source without a cluster belongs to any.
+func (d Delivery) IsFrom(cluster storage.ClusterID) bool {
+	return d.Source.Host == nil || d.Source.Host.Env().Meta.ClusterID() == cluster
+}
+
+// WithContents returns id with an era that also depends on the contents of a record.
+func (id ID) WithContents(r *record.Record) ID {
+	sum := ContentDigest(r)
+	id.Era = digest(binary.LittleEndian.AppendUint64(sum[:], uint64(id.Era)))
+	return id
 }
 
 // ContentDigest returns the SHA-256 of a record's timestamp as a uvarint, and of its key and value after their lengths.

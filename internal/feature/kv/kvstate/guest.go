@@ -16,7 +16,6 @@ import (
 	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/auth"
 )
 
 // A store is the host of a scheduler, its guest, whose tables change in the same batch as the keys. So timers, the
@@ -52,7 +51,7 @@ func Classify(n *permit.Needs, store storage.Incarnation, command []byte) {
 
 	// The result of an addition shows the key's value.
 	if slices.ContainsFunc(c.Ops, func(op Op) bool { return op.Action == ActionAdd }) {
-		n.Log(auth.Read, store)
+		n.Log(permit.View, store)
 	}
 	if c.Schedule != nil {
 		schedulestate.Classify(n, c.Schedule)

@@ -37,6 +37,7 @@ type Mark struct {
 	Set      string // the key of its set
 	Offset   int    // in the set
 	Expiring string // a key that also means that the step is done, or empty
+	TTL      int64  // of the set, in ms; 0 unless the job is of another cluster
 }
 
 // MarkOf returns the mark of a step.
@@ -57,7 +58,7 @@ func MarkOps(marks []Mark) (ops []Op) {
 		if !known {
 			i = len(ops)
 			indexes[m.Set] = i
-			ops = append(ops, Op{Action: ActionMark, Key: m.Set})
+			ops = append(ops, Op{Action: ActionMark, Key: m.Set, TTL: m.TTL})
 		}
 		ops[i].Value = codec.AppendBytes(codec.AppendUvarints(ops[i].Value, m.Offset), m.Expiring)
 	}
@@ -67,10 +68,10 @@ func MarkOps(marks []Mark) (ops []Op) {
 func decodeMarks(op Op) (marks []Mark, _ error) {
 	d := codec.NewDecoder(op.Value, errMalformed)
 	for d.Len() > 0 && !d.Failed() {
-		marks = append(marks, Mark{op.Key, int(d.UvarintMax(SetOffsets - 1)), d.String(MaxKey)})
+		marks = append(marks, Mark{op.Key, int(d.UvarintMax(SetOffsets - 1)), d.String(MaxKey), op.TTL})
 	}
 
-	if len(marks) == 0 || op.Conditional || op.TTL != 0 || !strings.HasPrefix(op.Key, marksPrefix) {
+	if len(marks) == 0 || op.Conditional || !strings.HasPrefix(op.Key, marksPrefix) {
 		d.Failf("an op with marks")
 	}
 	return marks, d.End()

@@ -16,7 +16,8 @@ import (
 // a topic is missing, it writes a note with the time, in decimal Unix milliseconds. The key of the note is the topicPrefix
 // itself. The marks are deleted keepMarksFor later, unless the topic has returned.
 //
-// A topic of another cluster is always missing here. So a mark that is newer than the note begins the wait anew.
+// A topic of another cluster is always missing here. Its sets have a TTL, and one that is newer than the note begins
+// the wait anew.
 const (
 	keepMarksFor = 30 * 24 * time.Hour
 	sweepEvery   = time.Hour
