@@ -10,6 +10,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/topic/queue"
 )
 
 // workOn runs workers on a node until the result is called.
@@ -99,5 +100,54 @@ func TestAJobThatHasFailedOnEveryNodeIsStillRetried(t *testing.T) {
 		f.produce(0, numbered(0, 1)...)
 		time.Sleep(200 * time.Millisecond)
 		require.Equal(f, stele.QueueStatus{DeadLettered: 1}, f.counts())
+	})
+}
+
+// A node keeps its ID when it restarts with the new build.
+func TestARetryReturnsToTheNodeWhereItFailedLongestAgo(t *testing.T) {
+	feature.Run(t, 1, func(c *feature.Fixture) {
+		cfg := stele.QueueConfig{DeadLetter: "dead", MaxAttempts: 6, RetryDelay: time.Second, MaxRetryDelay: time.Second}
+		f := newFixture(c, c.Node(0), stele.TopicConfig{}, cfg)
+
+		oldBuild := func(context.Context, stele.QueueMessage) error { return errors.New("unknown field") }
+		defer f.workOn(c.Node(0), 16, oldBuild)()
+		defer f.workOn(c.Connect(), 16, oldBuild)()
+		defer f.workOn(c.Connect(), 16, func(ctx context.Context, m stele.QueueMessage) error {
+			if m.Attempt <= 3 { // each node gets one of these
+				return oldBuild(ctx, m)
+			}
+			return nil
+		})()
+
+		time.Sleep(time.Second)
+		f.produce(0, numbered(0, 10)...)
+		f.drained()
+		require.Equal(f, stele.QueueStatus{Acked: 10}, f.counts())
+	})
+}
+
+func TestARetryDoesNotWaitForTheNodeWhereItFailedLongestAgo(t *testing.T) {
+	feature.Run(t, 1, func(c *feature.Fixture) {
+		f := newFixture(c, c.Node(0), stele.TopicConfig{}, stele.QueueConfig{RetryDelay: time.Second, MaxRetryDelay: time.Second})
+		stop := f.workOn(c.Connect(), 1, func(context.Context, stele.QueueMessage) error { return errors.New("broken") })
+		f.produce(0, numbered(0, 1)...)
+		time.Sleep(100 * time.Millisecond)
+		stop()
+
+		began := make(chan time.Time, 5)
+		defer f.work(1, func(_ context.Context, m stele.QueueMessage) error {
+			began <- time.Now()
+			if m.Attempt < 6 {
+				return queue.RetryAfter(time.Second, errors.New("broken")) // the usual delay has jitter
+			}
+			return nil
+		})()
+
+		f.Until("the job has run five times here", func() bool { return len(began) == 5 })
+
+		// The leader cannot know that the worker has left, and gives its node one chance to ask for the job.
+		at := []time.Time{<-began, <-began, <-began, <-began, <-began}
+		require.Less(f, at[1].Sub(at[0]), time.Second+400*time.Millisecond)
+		require.Less(f, at[4].Sub(at[1]), 3*time.Second+100*time.Millisecond)
 	})
 }

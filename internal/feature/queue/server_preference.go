@@ -12,7 +12,9 @@ import (
 
 // A job may fail because of its node, as when that runs an older build of the program. The leader therefore
 // withholds a retry from the nodes where it has failed, but only while a worker waits on a node where it has not.
-// That node learns of the retry at once. If it does not come for it within claimTime, it no longer counts as waiting.
+// If it has failed on all that wait, the one where it failed longest ago is preferred, because a node keeps its ID when it
+// restarts with a new build. The preferred node learns of the retry at once. If it does not come for it within claimTime,
+// it no longer counts as waiting.
 //
 // All of this is in the leader's memory, so a new leader starts without preferences.
 
@@ -107,13 +109,21 @@ func (s *server) withheld(q *queuestate.Queue, asking storage.NodeID) withheld {
 	all := withheld{}
 	for offset := range q.Retries() {
 		failed := s.lastErrors.get(s.failedJob(q.ID, offset)).nodes
-		if slices.ContainsFunc(waiting, func(node storage.NodeID) bool { return !slices.Contains(failed, node) }) {
-			for _, node := range failed {
-				all[node] = append(all[node], offset)
-			}
+		for _, node := range passedOver(failed, waiting) {
+			all[node] = append(all[node], offset)
 		}
 	}
 	return all
+}
+
+// passedOver returns the nodes that are not to get a retry, because a better one waits. failed holds the nodes where
+// the job has failed, the latest last. waiting must not be empty.
+func passedOver(failed, waiting []storage.NodeID) []storage.NodeID {
+	best := len(failed)
+	for _, node := range waiting {
+		best = min(best, slices.Index(failed, node)) // -1 if the job has not failed there
+	}
+	return failed[best+1:]
 }
 
 // withheldFrom returns the records of q that a request may not lease. Only workers are withheld any, because
