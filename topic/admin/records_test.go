@@ -13,7 +13,7 @@ import (
 	"github.com/stelelog/stele/topic/admin/internal/server"
 )
 
-func TestConsumePassesOverRedrivenJobs(t *testing.T) {
+func TestConsumeShowsEachRedrivenJobOnce(t *testing.T) {
 	withHost(t, func(h *host) {
 		h.Create("t", stele.TopicConfig{})
 		q := h.QueueWithLetters("t")
@@ -25,12 +25,28 @@ func TestConsumePassesOverRedrivenJobs(t *testing.T) {
 
 		for query, want := range map[string]string{
 			"":           `^{.*"a"}\n{.*"b"}\n{"next":5}\n$`,
-			"from=1&n=1": `^{.*"b"}\n{"next":3}\n$`,
-			"from=3":     `^{"next":5}\n$`,
+			"n=2":        `^{.*"a"}\n{.*"b"}\n{"next":3}\n$`,
+			"from=1&n=1": `^{.*"offset":1,.*"a".*}\n{"next":2}\n$`,
+			"from=1":     `^{.*"offset":1,.*}\n{.*"offset":2,.*}\n{"next":5}\n$`,
+			"from=2":     `^{.*"offset":2,.*}\n{.*"offset":3,.*"a".*}\n{"next":5}\n$`,
+			"from=-2":    `^{.*"offset":3,.*}\n{.*"offset":4,.*}\n{"next":5}\n$`,
 		} {
 			_, body := h.do("GET /topics/t/records?"+query, bearer)
 			require.Regexp(h, want, body, query)
 		}
+	})
+}
+
+func TestConsumeShowsARedrivenJobWhoseOriginalIsGone(t *testing.T) {
+	withHost(t, func(h *host) {
+		h.Create("t", stele.TopicConfig{})
+		q := h.QueueWithLetters("t")
+		h.Write("t", 0, feature.Words("a b")...)
+		h.Redrive(q, 2)
+		h.succeeds("DELETE /topics/t/records?partition=0&before=1")
+
+		_, body := h.do("GET /topics/t/records", bearer)
+		require.Regexp(h, `^{.*"offset":1,.*"b"}\n{.*"offset":2,.*"a".*}\n{"next":4}\n$`, body)
 	})
 }
 
