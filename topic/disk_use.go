@@ -3,6 +3,7 @@ package topic
 import (
 	"cmp"
 	"fmt"
+	"slices"
 
 	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/internal/engine/partition"
@@ -37,7 +38,37 @@ func (m *Manager) largestData() string {
 	if err != nil || sizes[largest] < minLargest {
 		return ""
 	}
-	return describeLargest(&t, sizes[largest], m.slowestReader(largest))
+	return describeLargest(&t, sizes[largest], m.slowestReader(largest), m.ownerOf(&t))
+}
+
+// ownerOf names the topic whose postponed jobs t holds, or a queue whose dead letters it holds. It finds only the
+// queues that have a replica on this node. The result is empty if it finds neither.
+func (m *Manager) ownerOf(t *metastore.Topic) (found problem.Subject) {
+	nameOf := func(id storage.Incarnation) string {
+		owner, err := m.cfg.Meta.TopicByIncarnation(id)
+		if err != nil || owner.State != metastore.TopicActive {
+			return ""
+		}
+		return owner.Name
+	}
+	if owner, hidden := reserved.OwnerOf(t.Name); hidden {
+		return problem.Subject{Topic: nameOf(owner)}
+	}
+
+	for _, r := range m.allReplicas() {
+		if features, _ := r.part.Features(); !slices.Contains(features, ext.Queues) {
+			continue
+		}
+
+		var holds []ext.Hold
+		_ = r.part.ViewState(func(s *partition.State) { holds = s.Machine(ext.Queues).Holds() }) // another replica may know
+		for _, h := range holds {
+			if h.DeadLetter == t.Name && found.Topic == "" {
+				found = problem.Subject{Topic: nameOf(r.Incarnation), Queue: h.Name}
+			}
+		}
+	}
+	return found
 }
 
 // slowestReader returns the hold of the queue or child topic that keeps the most records of a topic on this node.
@@ -71,8 +102,9 @@ func (m *Manager) slowestReader(topic storage.Incarnation) ext.Hold {
 const minLargest = 1 << 20
 
 // describeLargest names the topic that takes the most space, and the commands that free it. It offers a size limit
-// only for a plain log, because that also removes unfinished jobs, records that wait for a child, and live keys.
-func describeLargest(t *metastore.Topic, bytes int64, reader ext.Hold) string {
+// only for a plain log, because that also removes unfinished jobs, dead letters, records that wait for a child, and live keys.
+// owner is the result of ownerOf.
+func describeLargest(t *metastore.Topic, bytes int64, reader ext.Hold, owner problem.Subject) string {
 	const keepAge = "`stele configure -topic {topic} -keep-age AGE`"
 	const deleteNow = "`stele delete -topic {topic} -grace 0`"
 	text := fmt.Sprintf("The topic {topic} takes the most, %d MiB.", bytes>>20)
@@ -89,6 +121,12 @@ func describeLargest(t *metastore.Topic, bytes int64, reader ext.Hold) string {
 	case reader.Feature == ext.Fanout:
 		text += " It keeps the records that wait for its child topics, which `stele attachments -topic {topic}` counts. " +
 			"To remove only records that they have received, run " + keepAge + "."
+	case owner.Topic != "" && reserved.IsHidden(t.Name):
+		text += owner.Fill(" It holds the postponed jobs of the topic {topic}, which `stele queues` counts as delayed. " +
+			"They keep their space until they have run. `stele queue retry` makes them due now, and `stele queue cancel` drops one.")
+	case owner.Topic != "":
+		text += owner.Fill(" It holds the dead letters of the queue {queue}, which `stele queue dead-letters -topic {topic} -name {queue}` lists. ") +
+			"Save those that you need. Then run " + keepAge + ", which also removes old letters that still wait."
 	case !reserved.HoldsMachine(t) && t.Config.Compact:
 		text += " It is compacted, so a retention limit would remove keys that are in use. " +
 			"Add disk space, or write tombstones for the keys that you no longer need. " +

@@ -107,6 +107,22 @@ func TestTheAdviceOffersNoSizeLimitForRecordsThatAreStillNeeded(t *testing.T) {
 	}
 }
 
+func TestTheAdviceForDeadLettersNamesTheirQueue(t *testing.T) {
+	longtest.SkipSlow(t)
+	startShell(t)
+
+	virtual.Test(t, func(t *testing.T) {
+		f := startWithSmallDisk(t)
+		f.Create("t", stele.TopicConfig{Partitions: 2})
+		f.Create("jobs", stele.TopicConfig{})
+		f.OK(f.Current().CreateQueue(f.Ctx, "jobs", "q", stele.QueueConfig{DeadLetter: "t"}))
+		fillTopic(f)
+
+		require.NotRegexp(t, "-keep-bytes|stele delete", runCommand(t, f.Current(), "health").stdout)
+		mustRun(t, f.Current(), printed(t, f.Current(), "disk_full", "queue dead-letters")...)
+	})
+}
+
 // startWithSmallDisk starts a node with the default size of segments, and room for 24 MiB.
 func startWithSmallDisk(t *testing.T) *feature.Fixture {
 	const reserve = 16 << 20
