@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 )
@@ -179,5 +180,48 @@ func TestJobsThatCannotBeCountedNeedTheFlag(t *testing.T) {
 			_, body := h.do(request, bearer)
 			require.Contains(h, body, "continues in the background")
 		}
+	})
+}
+
+func TestALeaderThatDoesNotAnswerIsNotTakenToHaveNoQueues(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		h := newHost(t, 3)
+		var topic string
+		for i := 0; topic == "" || h.Leader(topic, 0) == 0; i++ { // the first node serves the requests
+			topic = fmt.Sprint("t", i)
+			h.Create(topic, stele.TopicConfig{Replicas: 1})
+		}
+		h.OK(h.Node(0).CreateQueue(h.Ctx, topic, "q", stele.QueueConfig{}))
+		h.Write(topic, 0, feature.Words("a")...)
+		h.Kill(h.Leader(topic, 0))
+
+		deletion := "DELETE /topics/" + topic + "?grace=0"
+		for _, request := range []string{deletion + "&timeout=3s", deletion, "PATCH /topics/" + topic + "/settings?keep-bytes=1GB"} {
+			h.refusesToDrop(request, "if there are any, could not be counted; try again")
+		}
+
+		_, body := h.do(deletion+"&drop-jobs=true", bearer)
+		require.Contains(h, body, "continues in the background")
+	})
+}
+
+func TestDeletingTheTopicOfPostponedJobsNeedsTheFlagWhileItHasAny(t *testing.T) {
+	withBacklog(t, func(h *host, q *stele.Queue) {
+		owner, err := h.Node(0).DescribeTopic(h.Ctx, "t")
+		require.NoError(h, err)
+		deletion := "DELETE /topics/" + reserved.HiddenPart(owner.Incarnation) + "?grace=0"
+
+		jobs := h.lease(q, 100)
+		require.NoError(h, q.Snooze(h.Ctx, 24*time.Hour, jobs[0]))
+		require.NoError(h, q.Ack(h.Ctx, jobs[1:]...))
+		h.succeeds("PATCH /topics/t/settings?keep-age=1s")
+		h.Allow(time.Hour)
+		h.Until("the job has left the log", func() bool { return h.Replica("t").Start == 100 })
+		h.Write("t", 0, feature.Words("stays")...)
+		h.refusesToDrop(deletion, "drop 1 unfinished job;")
+
+		h.OK(q.Cancel(h.Ctx, 0, 0))
+		time.Sleep(5 * time.Second)
+		h.succeeds(deletion)
 	})
 }

@@ -132,13 +132,14 @@ var (
 		Title: "Records of a scheduler or key-value store wait for topic {topic}, which was deleted",
 		Advice: "During the topic's grace period, run `stele undelete -topic {topic}`. " +
 			"After that, restore the topic from a backup, or create it again and run the command in the detail, " +
-			"because a new topic does not receive the records by itself. " +
+			"because a new topic does not receive the records by itself. That command needs cluster version 13. " +
 			"From an hour after the permanent deletion, each record is discarded when it is due. " +
 			"If the records are no longer needed, cancel them with `stele schedule cancel`, and add `-kv` for a key-value store.",
 	}
 	// A replica may learn of a record before it learns of the record's new topic.
 	ScheduledTopicUnknown = ScheduledTopicDeleted.variant("If the cluster does not know the topic, as after a partial restore (listed after a minute)",
-		"Restore the topic too, or run the command in the detail with the name of the topic that should receive the records.",
+		"Restore the topic too, or run the command in the detail with the name of the topic that should receive the records. "+
+			"That command needs cluster version 13.",
 	).after(time.Minute)
 	ScheduledDiscarded = &Kind{
 		Code:  "scheduled_discarded",

@@ -90,14 +90,15 @@ var (
 		Critical: true,
 		Title:    "Topic {topic} has lost partitions",
 		Advice: "No replica of these partitions survived a forced recovery. " +
-			"Run `stele delete -topic {topic}`, and restore the topic from a backup.",
+			"Run `stele delete -topic {topic} -drop-jobs`, and restore the topic from a backup.",
 	}
 	PartitionsOffline = &Kind{
 		Code:     "partitions_offline",
 		Critical: true,
 		Title:    "Topic {topic} has partitions without a leader or a majority",
 		Advice: regainMajority +
-			" If you can do without the whole topic, you need no recovery: run `stele delete -topic {topic} -grace 0`. " +
+			" If you can do without the whole topic and any unfinished jobs in it, you need no recovery: " +
+			"run `stele delete -topic {topic} -grace 0 -drop-jobs`. " +
 			"The deletion waits until each lost node has been replaced under its name, or removed as shown in the detail. " +
 			"Make sure first that the node has really stopped.",
 	}

@@ -32,7 +32,11 @@ var partitionDrills = []drill{{
 	code: "partitions_lost", subject: topicT,
 	cause: func(t *testing.T) (*stele.Node, func()) {
 		node := recoverAlone(t).Node(0)
-		return node, func() { require.NoError(t, node.DeleteTopic(t.Context(), "t")) }
+		return node, func() {
+			deletion := printed(t, node, "partitions_lost", "delete")[0]
+			require.NotContains(t, mustRun(t, node, "delete -topic t -dry-run"), "-drop-jobs", "a lost partition has no jobs")
+			mustRun(t, node, deletion)
+		}
 	},
 }, {
 	code: "partitions_offline", subject: topicT,
@@ -121,6 +125,9 @@ var partitionDrills = []drill{{
 func loseOnlyReplica(t *testing.T) *testcluster.Cluster {
 	c := startSimulated(t, 3, func(cfg *stele.Config) { cfg.DeleteGrace = 24 * time.Hour })
 	feature.On(t, c.Node(0)).Create("t", stele.TopicConfig{Partitions: 3, Replicas: 1})
+	_, err := c.Node(0).CreateQueue(t.Context(), "t", "q", stele.QueueConfig{}) // its jobs cannot be counted afterwards
+	require.NoError(t, err)
+
 	c.Kill(2)
 	return c
 }

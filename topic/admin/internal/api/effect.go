@@ -80,8 +80,12 @@ func (e *Effect) Count(what string, n int64) { e.Counts = append(e.Counts, Count
 func (e *Effect) CountJobs(c Count) {
 	c.DropsJobs = c.N > 0 || c.AtLeast
 	e.Counts = append(e.Counts, c)
-	if c.DropsJobs {
+
+	switch {
+	case c.N > 0:
 		e.Note("dropping unfinished jobs needs -drop-jobs")
+	case c.AtLeast:
+		e.Note("unfinished jobs, if there are any, could not be counted; going on needs -drop-jobs")
 	}
 }
 

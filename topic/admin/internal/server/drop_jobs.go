@@ -11,6 +11,8 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/feature/queue"
 	"github.com/stelelog/stele/internal/reserved"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 )
 
@@ -37,14 +39,16 @@ func checkJobs(e *api.Effect) error {
 
 	jobs := e.Counts[i]
 	what := "it would drop " + api.Plural(int(jobs.N), "unfinished job", "unfinished jobs")
+	remedy := "let workers finish them"
 	switch {
 	case jobs.N == 0:
-		what = "it may drop unfinished jobs, which could not be counted"
+		what = "unfinished jobs, if there are any, could not be counted"
+		remedy = "try again when all partitions of the topic respond"
 	case jobs.AtLeast:
 		what += " or more"
 	}
 
-	text := fmt.Sprintf("nothing was changed, because %s; let workers finish them, or add -drop-jobs", what)
+	text := fmt.Sprintf("nothing was changed, because %s; %s, or add -drop-jobs", what, remedy)
 	return refusal{&requestError{http.StatusConflict, stele.OutcomeRefused, text}, errUnfinishedJobs}
 }
 
@@ -68,7 +72,14 @@ func addTo(sum *api.Count, c api.Count) {
 
 // jobs counts the unfinished jobs that go with the topic, or that a size limit removes. Nothing else removes any.
 func (l *loss) jobs(ctx context.Context, e *api.Effect) error {
-	if l.topic.State != stele.TopicActive || reserved.Is(l.topic.Name) || (!l.whole && l.forced == nil) {
+	if l.topic.State != stele.TopicActive || (!l.whole && l.forced == nil) {
+		return nil
+	}
+	if owner, hidden := reserved.OwnerOf(l.topic.Name); hidden {
+		l.postponedJobs(ctx, e, owner)
+		return nil
+	}
+	if reserved.Is(l.topic.Name) {
 		return nil
 	}
 
@@ -79,8 +90,9 @@ func (l *loss) jobs(ctx context.Context, e *api.Effect) error {
 	if err != nil {
 		names = slices.Collect(maps.Keys(depths))
 
-		// A topic without a known queue can be deleted even so, because that is the remedy for a lost partition.
-		sum.AtLeast = !l.whole && outcomeOf(err) != stele.OutcomeRefused
+		// Only the first partition can tell that there is no queue. If it is lost, the reports are all there will be.
+		neverListed := isLostPartition(l.topic.Partitions[0]) && !slices.ContainsFunc(l.topic.Partitions, l.isSilent)
+		sum.AtLeast = !neverListed && outcomeOf(err) != stele.OutcomeRefused
 	}
 
 	for _, name := range names {
@@ -98,6 +110,37 @@ func (l *loss) jobs(ctx context.Context, e *api.Effect) error {
 		e.CountJobs(sum)
 	}
 	return nil
+}
+
+// isLostPartition reports whether a forced recovery has left no replica of p.
+func isLostPartition(p metastore.Partition) bool { return len(p.Replicas) == 0 }
+
+// isSilent reports whether p may have jobs that no leader has reported.
+func (l *loss) isSilent(p metastore.Partition) bool {
+	return l.report(p.Group) == nil && !isLostPartition(p)
+}
+
+// postponedJobs is jobs for the topic that holds the postponed jobs of another topic's queues.
+func (l *loss) postponedJobs(ctx context.Context, e *api.Effect, owner storage.Incarnation) {
+	t, err := l.node.Internals().Meta.TopicByIncarnation(owner)
+	if err != nil || t.State != stele.TopicActive { // the jobs went with their topic
+		return
+	}
+
+	names, err := l.node.ListQueues(ctx, t.Name)
+	sum := api.Count{What: "unfinished jobs dropped", AtLeast: err != nil || slices.ContainsFunc(t.Partitions, l.isSilent)}
+	for _, p := range t.Partitions {
+		r := l.report(p.Group)
+		if r == nil {
+			continue
+		}
+
+		sum.AtLeast = sum.AtLeast || len(r.Queues) < len(names) // its leader has just started
+		for _, q := range r.Queues {
+			sum.N += int64(q.Postponed)
+		}
+	}
+	e.CountJobs(sum)
 }
 
 // jobsOf is jobs for one queue.

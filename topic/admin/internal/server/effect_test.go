@@ -19,7 +19,8 @@ func TestDestructiveOperationsDeclareTheirEffect(t *testing.T) {
 	destroys := regexp.MustCompile(`(?i)\b(delet|remov|skip|reset|drop|discard|cancel|purg|trim|replay|retention|break|disabl|reclaim|forget)`)
 	losesNothing := []string{
 		"undeleteTopic", "cancelDecommission", // they undo
-		"compactTopic", // it only hastens what the topic's settings ask for
+		"compactTopic",      // it only hastens what the topic's settings ask for
+		"redirectScheduled", // it only moves records that would be discarded, because their topic is gone for good
 	}
 	for _, o := range Operations() {
 		if o.Access < Change || strings.HasPrefix(o.Path(), api.DryRun) || slices.Contains(losesNothing, o.Name) {
