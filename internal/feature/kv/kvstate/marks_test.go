@@ -9,6 +9,7 @@ import (
 
 	"github.com/stelelog/stele/internal/feature/deliver/ident"
 	"github.com/stelelog/stele/internal/feature/store/pebblestore"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/storage"
 )
 
@@ -82,6 +83,29 @@ func TestASetHasExactlyItsMarksAndIsSmall(t *testing.T) {
 		}
 		require.Less(t, len(markAt(0).Set)+len(set.encode()), 2*len(marked), "bytes, with a share of %v", share)
 	}
+}
+
+func TestTenMillionMarksTakeUnder20MB(t *testing.T) {
+	longtest.Skip(t)
+	const jobs = 10_000_000
+	r := newReplica(t)
+	for first := 0; first < jobs; first += SetOffsets {
+		set := markAt(storage.Offset(first)).Set
+		var marks []Mark
+		for offset := range min(SetOffsets, jobs-first) {
+			marks = append(marks, Mark{Set: set, Offset: offset})
+		}
+		require.Equal(t, StatusOK, r.commit(MarkOps(marks)...).Status)
+	}
+
+	page := r.read(Request{Type: RequestList, First: HandledPrefix, End: handledEnd, Limit: MaxLimit})
+	require.Len(t, page.Items, jobs/SetOffsets+1)
+	size := 0
+	for _, it := range page.Items {
+		size += len(it.Key) + len(it.Value)
+	}
+	t.Logf("%d bytes of keys and values", size)
+	require.Less(t, size, 20_000_000)
 }
 
 func TestOnlyMarksWhoseTopicHasLongBeenMissingAreSwept(t *testing.T) {
