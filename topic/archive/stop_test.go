@@ -259,6 +259,70 @@ func TestAStopThatLeavesAMajorityPausesNoWriter(t *testing.T) {
 	})
 }
 
+// runWithObservers is like run, with observers after the voters, and a store so slow that writes follow the cut of a
+// point.
+func runWithObservers(t *testing.T, voters, observers int, test func(*site)) {
+	observer := false
+	run(t, voters, rarely, func(s *site) {
+		observer = true
+		for range observers {
+			i := s.Add()
+			s.archive(i, s.Node(i))
+		}
+		s.sync()
+		s.store.SetFault(slowly(100 * time.Millisecond))
+		defer time.Sleep(time.Second) // for the slow requests, which ignore their contexts
+		defer s.store.SetFault(slowly(0))
+
+		test(s)
+	}, func(cfg *stele.Config) { cfg.Observer = observer })
+}
+
+func TestAStopOfObserversPausesNoWriter(t *testing.T) {
+	for name, c := range map[string]struct{ voters, stopped, observers int }{
+		"one of each":            {voters: 1, observers: 1},
+		"three of each":          {voters: 3, observers: 3},
+		"beside a stopped voter": {voters: 3, stopped: 1, observers: 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			longtest.SkipSlow(t)
+			runWithObservers(t, c.voters, c.observers, func(s *site) {
+				for i := range c.stopped {
+					_, err := s.stop(c.voters - 1 - i)
+					require.NoError(s, err)
+					time.Sleep(5 * time.Second)
+				}
+
+				stopWriter := s.startWriter()
+				var stopping sync.WaitGroup
+				for i := range c.observers {
+					node := s.Node(c.voters + i)
+					stopping.Go(func() { assert.NoError(s, node.Close(s.Ctx)) })
+				}
+				stopping.Wait()
+
+				time.Sleep(time.Second)
+				values, slowest := stopWriter()
+				require.NotEmpty(s, values)
+				require.Less(s, slowest, 100*time.Millisecond, "a point takes longer")
+			})
+		})
+	}
+}
+
+func TestObserversDoNotMakeUpForAVoterThatStops(t *testing.T) {
+	longtest.SkipSlow(t)
+	runWithObservers(t, 2, 1, func(s *site) {
+		stopWriter := s.startWriter()
+		time.Sleep(time.Second)
+		_, err := s.stop(1)
+		require.NoError(s, err)
+
+		values, _ := stopWriter()
+		s.requireArchived(values)
+	})
+}
+
 // requireArchived checks that the last point has each of the values.
 func (s *site) requireArchived(values []string) {
 	s.Helper()

@@ -15,9 +15,9 @@ import (
 // A frozen member proposes no write to its partitions. A member that closes freezes itself, and never thaws. The
 // request opFreeze only waits for that.
 //
-// A member that does not close freezes on that request, which is sent only by a member whose stop ends the majority.
-// Its writes would stall a moment later anyway. It thaws as soon as the closing members have gone, and so is ready
-// for their return. A member of release 0.14.0 refuses the request instead.
+// A member that does not close freezes on that request, which is sent only by a member whose stop ends the majority
+// of the metadata or of a partition. No later point could be written. It thaws as soon as the closing members have
+// gone, and so is ready for their return. A member of release 0.14.0 refuses the request instead.
 
 const (
 	// freezeTimeout bounds the wait for a member's freeze and its writes in flight.
@@ -130,7 +130,7 @@ func (m *Member) serveFreeze(ctx context.Context, archived uint64) ([]byte, erro
 	return freezeState{id: m.freezeID.Load(), archived: m.covered.Load()}.encode(), nil
 }
 
-// freezeWhileOthersClose freezes this node for as long as the members that close are its only majority.
+// freezeWhileOthersClose freezes this node for as long as a majority depends on the members that close.
 func (m *Member) freezeWhileOthersClose() {
 	m.freezing.Lock()
 	defer m.freezing.Unlock()
@@ -141,7 +141,8 @@ func (m *Member) freezeWhileOthersClose() {
 	go func() {
 		ctx, cancel := clock.CancelAfter(m.Env.Life, thawAfter)
 		defer cancel()
-		for ctx.Err() == nil && m.askStages(ctx, func(storage.NodeID) bool { return false }, map[storage.NodeID]int{}).losesMajority() {
+		voters := m.voters()
+		for ctx.Err() == nil && m.askStages(ctx, func(storage.NodeID) bool { return false }, map[storage.NodeID]int{}).losesMajority(voters) {
 			_ = clock.Sleep(ctx, stagePoll, nil) // the loop checks ctx
 		}
 

@@ -25,7 +25,7 @@ const (
 
 var (
 	errUnfinished = errors.New("archive: all members are stopping, but some have not finished their work")
-	errMinority   = errors.New("archive: this stop leaves no majority of the members, and some have not been told to stop")
+	errMinority   = errors.New("archive: this stop leaves no majority, and some members have not been told to stop")
 )
 
 // A stage says how far a member has stopped. The values up to overdue are on the wire.
@@ -55,19 +55,8 @@ func (all stages) count(s stage) (n int) {
 	return n
 }
 
-// isMajority reports whether n members are more than half of all.
-func (all stages) isMajority(n int) bool { return 2*n > len(all) }
-
 // unfinished counts the members that were told to stop, and still have work.
 func (all stages) unfinished() int { return all.count(stopping) + all.count(overdue) }
-
-// majorityStays reports whether the cluster goes on without the members that are closing.
-func (all stages) majorityStays() bool {
-	return all.count(staying) > 0 && all.isMajority(all.count(staying)+all.unfinished())
-}
-
-// losesMajority reports whether members are closing, and the cluster does not go on without them.
-func (all stages) losesMajority() bool { return all.count(closing) > 0 && !all.majorityStays() }
 
 // mustWait reports whether a closing member cannot decide on a final point yet. early says that the signals for
 // the others may still arrive.
@@ -150,7 +139,7 @@ func (m *Member) stopWithoutPoints(ctx context.Context, hasStopped func(storage.
 	// Of the members that stop at once, the last to set its stage sees that no majority stays.
 	m.stage.Store(uint32(closing))
 	all := m.askStages(ctx, hasStopped, map[storage.NodeID]int{})
-	return stopResult{err: errNoArchiver, last: !all.majorityStays()}
+	return stopResult{err: errNoArchiver, last: !all.majorityStays(m.voters())}
 }
 
 func (m *Member) stopWithPoints(ctx context.Context, step time.Duration, hasStopped func(storage.NodeID) bool) stopResult {
@@ -176,11 +165,12 @@ func (m *Member) stopWithPoints(ctx context.Context, step time.Duration, hasStop
 		}
 	}
 
-	if all.majorityStays() { // later points will have the remaining writes
+	voters := m.voters()
+	if all.majorityStays(voters) { // later points will have the remaining writes
 		return stopResult{err: err}
 	}
 
-	hasMajority := all.isMajority(all.count(staying) + all.count(closing) + all.unfinished())
+	hasMajority := all.hasMajority(voters)
 
 	// A later point also fails if the others have just left. It then matters only if records are unarchived.
 	failed := err != nil && hasMajority
