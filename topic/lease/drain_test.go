@@ -26,25 +26,35 @@ func work(ctx context.Context, f *feature.Fixture, handle func(context.Context) 
 	}
 }
 
-func inService(register func(*service.Service, func(context.Context) error)) drainer {
+// A derive makes the context of a service's Start or Stop from that of the lease.
+type derive func(context.Context) context.Context
+
+func same(ctx context.Context) context.Context { return ctx }
+
+func fresh(context.Context) context.Context { return context.Background() }
+
+func inService(start, stop derive, register func(*service.Service, func(context.Context) error)) drainer {
 	return func(ctx context.Context, f *feature.Fixture, handle func(context.Context) error) {
-		s, err := service.Start(ctx, f.Node(0), service.Config{}, func(_ context.Context, s *service.Service) error {
+		s, err := service.Start(start(ctx), f.Node(0), service.Config{}, func(_ context.Context, s *service.Service) error {
 			register(s, handle)
 			return nil
 		})
 		if assert.NoError(f, err) {
 			<-ctx.Done()
-			assert.NoError(f, s.Stop(context.WithoutCancel(ctx)))
+			assert.NoError(f, s.Stop(stop(ctx)))
 		}
 	}
 }
 
+func serviceWork(s *service.Service, handle func(context.Context) error) {
+	s.Work("jobs", "q", 1, func(ctx context.Context, _ stele.QueueMessage) error { return handle(ctx) })
+}
+
 var drainers = map[string]drainer{
-	"Queue.Work": work,
-	"Service.Work": inService(func(s *service.Service, handle func(context.Context) error) {
-		s.Work("jobs", "q", 1, func(ctx context.Context, _ stele.QueueMessage) error { return handle(ctx) })
-	}),
-	"Service.Consume": inService(func(s *service.Service, handle func(context.Context) error) {
+	"Queue.Work":                work,
+	"Service.Work, fresh Start": inService(fresh, context.WithoutCancel, serviceWork),
+	"Service.Work, fresh Stop":  inService(same, fresh, serviceWork),
+	"Service.Consume": inService(same, context.WithoutCancel, func(s *service.Service, handle func(context.Context) error) {
 		cfg := stele.ConsumerConfig{Group: "g", Topics: []string{"jobs"}}
 		s.Consume(cfg, func(ctx context.Context, _ stele.ConsumerRecord) error { return handle(ctx) })
 	}),

@@ -22,7 +22,8 @@ const (
 
 // Stop ends the workers' contexts and waits for them. Handlers given to Work and Consume first get
 // Config.Drain to finish. Stop then closes the service's producer. It does not close the node, and may
-// be repeated. If ctx derives from the context of a lease, the end of that lease ends the drain at once.
+// be repeated. If ctx or the context of [Start] derives from that of a lease, the end of that lease ends the
+// drain at once.
 //
 // Stop gives up 250 ms after ctx has ended, with an error that names the workers that still run. If ctx
 // was canceled and none of the application's functions is running, it waits for up to 10 seconds instead.

@@ -18,6 +18,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/topic/lease"
 	"github.com/stelelog/stele/transport"
 )
 
@@ -170,4 +171,50 @@ func TestStopGivesUpOnASetupThatIgnoresItsContext(t *testing.T) {
 	})
 	<-started
 	require.ErrorContains(t, stop(), "setup ignores the end of its context")
+}
+
+// Run listens on a real port, so this test cannot use virtual time.
+func TestALostLeaseEndsTheDrainOfRun(t *testing.T) {
+	longtest.SkipSlow(t)
+	locks := feature.Start(t, 1)
+	leases, err := lease.Open(locks.Ctx, locks.Current(), "locks", lease.Config{})
+	require.NoError(t, err)
+	held, err := leases.Acquire(locks.Ctx, "a", lease.Options{TTL: 2 * time.Second})
+	require.NoError(t, err)
+
+	started := make(chan *stele.Node, 1)
+	began := make(chan struct{}, 1)
+	ended := make(chan error, 1)
+	setup := func(ctx context.Context, s *Service) error {
+		if _, err := s.Node.EnsureTopic(ctx, "orders", stele.TopicConfig{Partitions: 1}); err != nil {
+			return err
+		}
+		s.Consume(stele.ConsumerConfig{Group: "g", Topics: []string{"orders"}}, func(ctx context.Context, _ stele.ConsumerRecord) error {
+			began <- struct{}{}
+			<-ctx.Done()
+			ended <- context.Cause(ctx)
+			return ctx.Err()
+		})
+		started <- s.Node
+		return nil
+	}
+
+	f := flag.NewFlagSet("", flag.ContinueOnError)
+	f.SetOutput(io.Discard)
+	args := []string{"-http", "127.0.0.1:0", "-serve", "", "-drain", "10s"}
+	cfg := stele.Config{Dir: t.TempDir(), DiskReserve: -1, Tick: 10 * time.Millisecond}
+	exit := make(chan error, 1)
+	go func() { exit <- Run(held.Context(), f, args, cfg, setup) }()
+
+	select {
+	case node := <-started:
+		feature.On(t, node).Write("orders", 0, stele.Record{})
+	case err := <-exit:
+		t.Fatal(err)
+	}
+	<-began
+
+	locks.OK(leases.Break(locks.Ctx, "a", lease.BreakOptions{}))
+	require.NoError(t, <-exit)
+	require.ErrorIs(t, <-ended, lease.ErrLost, "a drain that runs out has another cause")
 }
