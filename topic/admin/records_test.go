@@ -43,7 +43,11 @@ func TestConsumeShowsARedrivenJobWhoseOriginalIsGone(t *testing.T) {
 		q := h.QueueWithLetters("t")
 		h.Write("t", 0, feature.Words("a b")...)
 		h.Redrive(q, 2)
-		h.succeeds("DELETE /topics/t/records?partition=0&before=1")
+
+		// The queue holds a job's record until it has learned that the letter has arrived.
+		h.Until("the original is deleted", func() bool {
+			return h.Node(0).DeleteRecords(h.Ctx, stele.TopicPartition{Topic: "t"}, 1) == nil
+		})
 
 		_, body := h.do("GET /topics/t/records", bearer)
 		require.Regexp(h, `^{.*"offset":1,.*"b"}\n{.*"offset":2,.*"a".*}\n{"next":4}\n$`, body)
