@@ -325,6 +325,7 @@ func (t *Ticket) DoneAt(now time.Time, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
+	t.call.settleLoad()
 	c.rule.end(t.call)
 	switch {
 	case err == nil:
@@ -349,7 +350,14 @@ func (t *Ticket) DoneAt(now time.Time, err error) {
 
 // admitWaitersLocked fills the room under the limit.
 func (c *class) admitWaitersLocked(now time.Time) {
+	var together *cohort
 	for w := c.waiting.next(&c.rule, now); w != nil; w = c.waiting.next(&c.rule, now) {
-		w.admitted <- Ticket{c, c.rule.begin(now, w.timeout), w.arrived}
+		if together == nil {
+			together = &cohort{load: c.rule.limited}
+		}
+
+		t := Ticket{c, c.rule.begin(now, w.timeout), w.arrived}
+		t.call.cohort = together
+		w.admitted <- t
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -325,6 +326,36 @@ func TestTopicsTakeTurns(t *testing.T) {
 		}
 		require.Positive(t, s.monitor.Shed())
 	})
+}
+
+func TestTheLimitDoesNotDependOnTheOrderOfCallsThatWereAdmittedTogether(t *testing.T) {
+	const timeout, places = time.Second, 20
+	var limits []float64
+	for _, direction := range []int{1, -1} {
+		run(t, func(t *testing.T, s *server) {
+			s.cancelCalls(t, timeout)
+			only := s.admit(t, timeout)
+
+			tickets := make([]Ticket, places)
+			for i := range tickets {
+				s.calls.Go(func() { tickets[i] = s.admit(t, timeout) })
+			}
+			virtual.Sleep(0)
+			s.timed.rule.limit = places // as at the end of a probe
+			only.Discard()
+			s.calls.Wait()
+
+			slices.SortFunc(tickets, func(a, b Ticket) int { return direction * (a.call.load - b.call.load) })
+			for _, ticket := range tickets {
+				time.Sleep(30 * time.Millisecond)
+				ticket.Done(nil)
+			}
+			limits = append(limits, s.timed.rule.limit)
+		})
+	}
+
+	require.Equal(t, limits[0], limits[1])
+	require.Less(t, limits[0], float64(places), "the last calls have taken longer than their target")
 }
 
 func TestWithNoSheddingOverloadIsOnlyListed(t *testing.T) {

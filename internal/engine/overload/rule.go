@@ -65,6 +65,22 @@ type call struct {
 	admitted time.Time
 	ownTime  time.Duration // spent in the host's code, which no limit shortens
 	load     int           // the limited calls in progress at its admission, itself included; 0 if it is not limited
+	cohort   *cohort       // nil unless it has waited
+}
+
+// A cohort is the waiters that were admitted at one moment. They reach the queues in any order, so they get their loads in
+// the order in which they end. Otherwise the first of them could wait behind all others, and its latency would cut the limit
+// to one call.
+type cohort struct {
+	load int // of the last call that has ended, or the load before the admission
+}
+
+// settleLoad must be called once, when the call ends.
+func (c *call) settleLoad() {
+	if c.cohort != nil && c.load > 0 {
+		c.cohort.load++
+		c.load = c.cohort.load
+	}
 }
 
 // withMargin covers calls that have used different parts of equal timeouts.
