@@ -5,6 +5,7 @@ import (
 	"context"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/headers"
 	"github.com/stelelog/stele/topic/kv"
 	"github.com/stelelog/stele/topic/schedule"
 )
@@ -86,7 +87,7 @@ func (t Topic[T]) ProduceIn(tx *kv.Tx, v T) error {
 }
 
 // ScheduleOp is like [Topic.Op], but returns the [kv.Schedule] that appends v when an item is due. It
-// sets the item's Topic, and the Key and Value of its Record.
+// sets the item's Topic, and the Key and Value of its Record. The headers of v replace the item's of the same names.
 func (t Topic[T]) ScheduleOp(it schedule.Item, v T) (kv.Op, error) {
 	r, err := t.borrowedRecord(v)
 	if err != nil {
@@ -96,6 +97,7 @@ func (t Topic[T]) ScheduleOp(it schedule.Item, v T) (kv.Op, error) {
 	it.Topic = t.Name
 	it.Record.Key = r.Key
 	it.Record.Value = r.Value
+	it.Record.Headers = headers.Set(it.Record.Headers, r.Headers...)
 	return kv.Schedule(it), nil
 }
 

@@ -7,8 +7,9 @@
 //	orders.Produce(ctx, producer, order)
 //	shipping.Run(ctx, orders.Worker(ship))
 //
-// [Topic.HandleJob] and [Topic.HandleRecord] also show a handler the offset, the headers and a job's
-// attempt. [JSONStore] gives a type to the values of a store.
+// [Topic.WithHeader] takes a header from each value, such as a queue's tenant. [Topic.HandleJob] and
+// [Topic.HandleRecord] also show a handler the offset, the headers and a job's attempt. [JSONStore] gives
+// a type to the values of a store.
 //
 // The methods whose names end in "In" work in a store's transaction, so one commit can hold several types:
 //
@@ -18,17 +19,19 @@
 //
 // [Topic.StoreWorker] and [Topic.StoreConsumer] run such a transaction exactly once for each job or record.
 //
-// Records and entries hold only the encoded value and its key, so other programs can read and write
-// them. A value that cannot be decoded is never skipped: it is a [DecodeError]. Errors of encoding
-// and decoding wrap their cause, but their text does not quote the value.
+// Records and entries hold only the encoded value with its key and headers, so other programs can read
+// and write them. A value that cannot be decoded is never skipped: it is a [DecodeError]. Errors of
+// encoding and decoding wrap their cause, but their text does not quote the value.
 package typed
 
 import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"slices"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/headers"
 )
 
 // A Topic describes a topic whose records hold values of type T. It does no I/O of its own, and is
@@ -39,6 +42,8 @@ type Topic[T any] struct {
 	// Key returns a value's key, which selects its partition. If it is nil or returns "", the
 	// record has no key.
 	Key func(T) string
+	// Headers, if not nil, returns the headers of a value's record. See [Topic.WithHeader].
+	Headers func(T) []stele.Header
 	// Marshal and Unmarshal convert between a value and a record's Value. Both are required.
 	Marshal   func(T) ([]byte, error)
 	Unmarshal func([]byte, *T) error
@@ -49,6 +54,30 @@ func JSON[T any](name string, key func(T) string) Topic[T] {
 	return Topic[T]{Name: name, Key: key, Marshal: marshalJSON[T], Unmarshal: unmarshalJSON[T]}
 }
 
+// WithHeader returns a copy of t whose records also have a header with the given name, such as that of
+// QueueConfig.TenantHeader. If value is nil or returns "", the record does not get the header.
+func (t Topic[T]) WithHeader(name string, value func(T) string) Topic[T] {
+	if value == nil {
+		return t
+	}
+
+	others := t
+	t.Headers = func(v T) []stele.Header {
+		if text := value(v); text != "" {
+			return headers.Set(others.headersOf(v), stele.Header{Key: name, Value: []byte(text)})
+		}
+		return others.headersOf(v)
+	}
+	return t
+}
+
+func (t Topic[T]) headersOf(v T) []stele.Header {
+	if t.Headers == nil {
+		return nil
+	}
+	return t.Headers(v)
+}
+
 func marshalJSON[T any](v T) ([]byte, error)    { return json.Marshal(v) }
 func unmarshalJSON[T any](b []byte, v *T) error { return json.Unmarshal(b, v) }
 
@@ -56,11 +85,17 @@ func unmarshalJSON[T any](b []byte, v *T) error { return json.Unmarshal(b, v) }
 // an error is Refused.
 func (t Topic[T]) Record(v T) (r stele.Record, err error) {
 	r, err = t.borrowedRecord(v)
-	r.Value = bytes.Clone(r.Value) // Marshal may reuse its buffer for the next value
+
+	// Marshal and Headers may reuse their buffers for the next value.
+	r.Value = bytes.Clone(r.Value)
+	r.Headers = slices.Clone(r.Headers)
+	for i, h := range r.Headers {
+		r.Headers[i].Value = bytes.Clone(h.Value)
+	}
 	return r, err
 }
 
-// borrowedRecord is like Record, but its value is valid only until the next call of Marshal.
+// borrowedRecord is like Record, but its value and headers are valid only until the next value is encoded.
 func (t Topic[T]) borrowedRecord(v T) (r stele.Record, err error) {
 	if t.Marshal == nil {
 		return r, nilFunc("Topic.Marshal")
@@ -73,6 +108,7 @@ func (t Topic[T]) borrowedRecord(v T) (r stele.Record, err error) {
 			r.Key = []byte(key)
 		}
 	}
+	r.Headers = t.headersOf(v)
 	return r, nil
 }
 
