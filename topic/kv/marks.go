@@ -23,7 +23,7 @@ import (
 const (
 	// maxStep bounds the name of a step, in bytes.
 	maxStep = 64
-	// tasksPerRead keeps the sets of one request within kvstate.MaxBytes, even if no two tasks share a set.
+	// tasksPerRead keeps one request within kvstate.MaxOps and kvstate.MaxBytes, even if no two tasks share a set.
 	tasksPerRead = 256
 	// versionWait is how long a call waits for the cluster version, which rises seconds after a cluster has started.
 	versionWait = 30 * time.Second
@@ -73,24 +73,46 @@ func (s *Store) taskOf(ctx context.Context, call string, job Job, step string) (
 		identify = d.ID
 	}
 	id, err := identify(ctx)
+	var moved bool
+	if err == nil {
+		moved, err = d.MayHaveMoved(ctx, id)
+	}
 	if err != nil {
 		return task{}, fmt.Errorf("kv: identify the job: %w", err)
 	}
 
-	// Another cluster can go back to an older disk without this store, or have clones, and no era shows that. So its jobs
-	// are known by their contents too. Each then has a set of its own, which must not stay forever.
-	var ttl time.Duration
-	if !d.IsFrom(s.id.cluster) {
-		id = id.WithContents(&d.Record)
-		ttl = s.handledTTL
-	}
-
-	t := task{mark: kvstate.MarkOf(id, step), watch: d.Watch}
-	t.mark.TTL = ttl.Milliseconds()
+	t := task{mark: s.markOf(d, id, step, moved), watch: d.Watch}
 	if step == "" {
 		t.mark.Expiring = expiringKey(d)
 	}
 	return t, nil
+}
+
+// markOf returns the mark of a step, without its expiring key.
+//
+// Another cluster can go back to an older disk without this store, or have clones, and no era shows that. So its jobs are
+// known by their contents too. Each then has a set of its own, which must not stay forever.
+//
+// A job that a restore may have moved can have a mark of the other kind. A job that was appended since is not compared
+// with those: it would cost a key for each job of this cluster, and a clone's job could be taken for its sibling's.
+func (s *Store) markOf(d ident.Delivery, id ident.ID, step string, moved bool) kvstate.Mark {
+	byPlace := kvstate.MarkOf(id, step)
+	own := d.IsFrom(s.id.cluster)
+	if own && !moved {
+		return byPlace
+	}
+
+	byContents := kvstate.MarkOf(id.WithContents(&d.Record), step)
+	byContents.TTL = s.handledTTL.Milliseconds()
+	mark, other := byContents, byPlace
+	if own {
+		mark, other = byPlace, byContents
+	}
+
+	if moved {
+		mark.OtherSet = other.Set
+	}
+	return mark
 }
 
 // requireFor is like require, but limits the wait, because a job is listed as a problem only once its handler has returned.
@@ -178,7 +200,9 @@ func (s *Store) notDone(ctx context.Context, tasks []task) (todo []task, _ error
 		}
 
 		for _, t := range some {
-			if m := t.mark; !taken[m] && !sets[m.Set].Has(m.Offset) && !exists[m.Expiring] {
+			m := t.mark
+			done := sets[m.Set].Has(m.Offset) || sets[m.OtherSet].Has(m.Offset) || exists[m.Expiring]
+			if !done && !taken[m] {
 				taken[m] = true
 				todo = append(todo, t)
 			}
@@ -191,7 +215,7 @@ func (s *Store) notDone(ctx context.Context, tasks []task) (todo []task, _ error
 func (s *Store) readMarks(ctx context.Context, tasks []task, known map[string]bool) ([]kvstate.Item, error) {
 	var keys []string
 	for _, t := range tasks {
-		keys = append(keys, t.mark.Set, t.mark.Expiring)
+		keys = append(keys, t.mark.Set, t.mark.OtherSet, t.mark.Expiring)
 	}
 	slices.Sort(keys)
 	keys = slices.DeleteFunc(slices.Compact(keys), func(key string) bool {

@@ -301,21 +301,32 @@ func TestAUnitTestCanDeliverItsJobAgain(t *testing.T) {
 	})
 }
 
+// boot starts another cluster, of one node.
+func (s *service) boot(disk *simfs.FS) *feature.Fixture {
+	node, err := stele.Open(s.Ctx, stele.Config{Dir: "data", FS: disk, JournalBytes: 1 << 20, Logger: zap.NewNop()})
+	s.NoError(err)
+	s.Cleanup(node.Abort)
+	s.NoError(node.WaitReady(s.Ctx))
+	return feature.On(s.TB, node)
+}
+
+// withJobsOn returns s with the topics of another cluster, but the same store.
+func (s *service) withJobsOn(cluster *feature.Fixture) *service {
+	cluster.Create("events", stele.TopicConfig{Partitions: 1})
+	cluster.Create("jobs", stele.TopicConfig{Partitions: 1})
+
+	other := *s
+	other.Fixture = cluster
+	return &other
+}
+
 func TestOnlyTheJobsOfAnotherClusterAreKnownByTheirContents(t *testing.T) {
 	runService(t, 1, func(s *service) {
-		boot := func(disk *simfs.FS) *feature.Fixture {
-			node, err := stele.Open(s.Ctx, stele.Config{Dir: "data", FS: disk, JournalBytes: 1 << 20, Logger: zap.NewNop()})
-			s.NoError(err)
-			s.Cleanup(node.Abort)
-			s.NoError(node.WaitReady(s.Ctx))
-			return feature.On(s.TB, node)
-		}
-
 		// Two devices are cloned from one disk, so their jobs have the same topic, era and offset.
 		disk := simfs.New(1)
-		first := boot(disk)
+		first := s.boot(disk)
 		first.Create("jobs", stele.TopicConfig{})
-		for i, device := range []*feature.Fixture{first, boot(disk.Image(simfs.Kill))} {
+		for i, device := range []*feature.Fixture{first, s.boot(disk.Image(simfs.Kill))} {
 			q, err := device.Current().EnsureQueue(s.Ctx, "jobs", "billing", stele.QueueConfig{})
 			s.NoError(err)
 			device.Write("jobs", 0, stele.Record{Value: []byte{'a' + byte(i)}})
@@ -336,6 +347,75 @@ func TestOnlyTheJobsOfAnotherClusterAreKnownByTheirContents(t *testing.T) {
 
 		s.stayOff(moreThanAMonth)
 		s.Len(s.store.all("_stele/"), 1)
+	})
+}
+
+func TestAJobCountsOnceWhenARestoreMovesItsTopic(t *testing.T) {
+	count := func(_ context.Context, tx *kv.Tx, r stele.ConsumerRecord) error {
+		return tx.Add(kv.Add("n/"+string(r.Value), 1))
+	}
+	handlers := map[string]func(s *service, jobs int){
+		"Worker": func(s *service, _ int) {
+			q := s.queue("billing")
+			s.NoError(q.Replay(s.Ctx, stele.FromStart()))
+			s.chargeAll(q)
+		},
+		"Once": func(s *service, jobs int) {
+			for _, r := range s.poll("g", "jobs", jobs) {
+				s.NoError(s.store.Once(s.Ctx, r, "count", func(ctx context.Context, tx *kv.Tx) error { return count(ctx, tx, r) }))
+			}
+		},
+		"OnceEach": func(s *service, jobs int) {
+			s.NoError(s.store.OnceEach(s.Ctx, s.poll("g", "jobs", jobs), "count", count))
+		},
+	}
+
+	for name, handleAll := range handlers {
+		for _, direction := range []string{"out", "in"} {
+			t.Run(name+" "+direction, func(t *testing.T) {
+				runService(t, 1, func(s *service) {
+					from, to := s, s.withJobsOn(s.boot(simfs.New(1)))
+					if direction == "in" {
+						from, to = to, from
+					}
+
+					// The second job equals the first, but has not run.
+					job := stele.Record{Value: []byte("a"), Timestamp: time.Now()}
+					from.Write("jobs", 0, job)
+					early := from.saveJobs()
+					handleAll(from, 1)
+					from.Write("jobs", 0, job)
+					replace(to.Fixture, "jobs", from.saveJobs())
+					handleAll(to, 2)
+					s.Equal([]string{"n/a=2"}, s.store.all(""))
+
+					// A new job gets the offset and the contents of the second.
+					replace(from.Fixture, "jobs", early)
+					from.Write("jobs", 0, job)
+					handleAll(from, 2)
+					s.Equal([]string{"n/a=3"}, s.store.all(""))
+				})
+			})
+		}
+	}
+}
+
+func TestAClonesNewJobIsNotTheOneThatWasRestoredFromItsSibling(t *testing.T) {
+	runService(t, 1, func(s *service) {
+		disk := simfs.New(1)
+		first := s.withJobsOn(s.boot(disk))
+		first.Write("jobs", 0, feature.Words("shared")...)
+		replace(first.Fixture, "jobs", first.saveJobs())
+		clone := *first
+		clone.Fixture = s.boot(disk.Image(simfs.Kill))
+
+		first.Write("jobs", 0, feature.Words("a")...)
+		replace(s.Fixture, "jobs", first.saveJobs())
+		s.chargeAll(s.queue("billing"))
+
+		clone.Write("jobs", 0, feature.Words("b")...)
+		clone.chargeAll(clone.queue("billing"))
+		s.Equal([]string{"n/a=1", "n/b=1", "n/shared=1"}, s.store.all(""))
 	})
 }
 

@@ -157,6 +157,13 @@ func (d Delivery) IsFrom(cluster storage.ClusterID) bool {
 	return d.Source.Host == nil || d.Source.Host.Env().Meta.ClusterID() == cluster
 }
 
+// MayHaveMoved reports whether another cluster may have delivered the record with an ID before, because its partition has
+// been restored, and the record was not appended there since. It may send the same request as ID.
+func (d Delivery) MayHaveMoved(ctx context.Context, id ID) (bool, error) {
+	table, err := d.Source.table(ctx)
+	return len(table) > 1 && id.Era != table.Current(), err
+}
+
 // WithContents returns id with an era that also depends on the contents of a record.
 func (id ID) WithContents(r *record.Record) ID {
 	sum := ContentDigest(r)

@@ -20,7 +20,9 @@ import (
 // and the name and the step are escaped as in the path of a URL:
 //
 //	key    _stele/handled/=/ | topic(16) | / | kind | / | name | / | step | / | partition | / | era | / | offset / 4096
-//	value  one or more of: offset % 4096 | the job's expiring key, or an empty string
+//	value  one or more of: offset % 4096 | the job's expiring key | the key of its other set
+//
+// Each of the two keys is an empty string if the job has none.
 //
 // Below that version, each job got an expiring key of its own. Such a key counts as a mark until it is gone, but the two
 // kinds must not be written side by side: a worker that knows only the expiring keys would repeat a job that has a mark.
@@ -37,6 +39,7 @@ type Mark struct {
 	Set      string // the key of its set
 	Offset   int    // in the set
 	Expiring string // a key that also means that the step is done, or empty
+	OtherSet string // a set in which Offset also means that, or empty; it is only read
 	TTL      int64  // of the set, in ms; 0 unless the job is of another cluster
 }
 
@@ -60,7 +63,8 @@ func MarkOps(marks []Mark) (ops []Op) {
 			indexes[m.Set] = i
 			ops = append(ops, Op{Action: ActionMark, Key: m.Set, TTL: m.TTL})
 		}
-		ops[i].Value = codec.AppendBytes(codec.AppendUvarints(ops[i].Value, m.Offset), m.Expiring)
+		value := codec.AppendUvarints(ops[i].Value, m.Offset)
+		ops[i].Value = codec.AppendBytes(codec.AppendBytes(value, m.Expiring), m.OtherSet)
 	}
 	return ops
 }
@@ -68,7 +72,7 @@ func MarkOps(marks []Mark) (ops []Op) {
 func decodeMarks(op Op) (marks []Mark, _ error) {
 	d := codec.NewDecoder(op.Value, errMalformed)
 	for d.Len() > 0 && !d.Failed() {
-		marks = append(marks, Mark{op.Key, int(d.UvarintMax(SetOffsets - 1)), d.String(MaxKey), op.TTL})
+		marks = append(marks, Mark{op.Key, int(d.UvarintMax(SetOffsets - 1)), d.String(MaxKey), d.String(MaxKey), op.TTL})
 	}
 
 	if len(marks) == 0 || op.Conditional || !strings.HasPrefix(op.Key, marksPrefix) {
@@ -81,17 +85,16 @@ func decodeMarks(op Op) (marks []Mark, _ error) {
 // the status is StatusHandled.
 func resolveMarks(b *pebblestore.Batch, ops []Op) (Response, error) {
 	resolved := map[string][]byte{} // a command may name a set twice
-	for i := range ops {
-		op := &ops[i]
-		if op.Action != ActionMark {
-			continue
+	load := func(key string) (MarkSet, Response, error) {
+		if key == "" {
+			return nil, Response{}, nil
 		}
 
-		value, again := resolved[op.Key]
-		if stored := b.Get(itemKey(op.Key)); !again && stored != nil {
-			it, err := storedItem(op.Key, stored)
+		value, again := resolved[key]
+		if stored := b.Get(itemKey(key)); !again && stored != nil {
+			it, err := storedItem(key, stored)
 			if err != nil {
-				return Response{}, err
+				return nil, Response{}, err
 			}
 			value = it.Value
 		}
@@ -99,12 +102,29 @@ func resolveMarks(b *pebblestore.Batch, ops []Op) (Response, error) {
 		// A program can put anything into the key, which must not stop the replica.
 		set, err := DecodeMarkSet(value)
 		if err != nil {
-			return Response{Status: StatusMalformed}, nil
+			return nil, Response{Status: StatusMalformed}, nil
+		}
+		return set, Response{}, nil
+	}
+
+	for i := range ops {
+		op := &ops[i]
+		if op.Action != ActionMark {
+			continue
+		}
+
+		set, r, err := load(op.Key)
+		if err != nil || r.Status != StatusOK {
+			return r, err
 		}
 
 		marks, _ := decodeMarks(*op) // decodeCommand has checked them
 		for _, m := range marks {
-			if set.Has(m.Offset) || (m.Expiring != "" && b.Get(itemKey(m.Expiring)) != nil) {
+			other, r, err := load(m.OtherSet)
+			if err != nil || r.Status != StatusOK {
+				return r, err
+			}
+			if set.Has(m.Offset) || other.Has(m.Offset) || (m.Expiring != "" && b.Get(itemKey(m.Expiring)) != nil) {
 				return Response{Status: StatusHandled}, nil
 			}
 			set = set.with(m.Offset)

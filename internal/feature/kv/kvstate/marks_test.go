@@ -21,12 +21,15 @@ func markAt(offset storage.Offset) Mark {
 func samplesOfMarks() (commands, requests [][]byte) {
 	expiring := markAt(4100)
 	expiring.Expiring = HandledPrefix + "x"
+	moved := markAt(2*SetOffsets + 9)
+	moved.OtherSet = markAt(9).Set
 
 	for _, ops := range [][]Op{
 		{{Action: ActionPut, Conditional: true, Key: expiring.Expiring}},
 		append(MarkOps([]Mark{markAt(4096), markAt(4097), markAt(9), markAt(4099)}), putOp("a", "")),
 		MarkOps([]Mark{markAt(4098), markAt(4099)}), // it fails, as all below do
 		MarkOps([]Mark{expiring}),
+		MarkOps([]Mark{moved}),
 		{{Action: ActionPut, Conditional: true, Key: HandledPrefix + "y"}},
 	} {
 		commands = append(commands, Command{Type: CommandCommit, Ops: ops}.Encode())
@@ -61,7 +64,7 @@ func TestACommitWithAKnownMarkChangesNothing(t *testing.T) {
 
 	r.commit(putOp(markAt(8).Set, "not a set"))
 	require.Equal(t, StatusMalformed, commit("5", 8))
-	require.Equal(t, StatusMalformed, r.commit(Op{Action: ActionMark, Key: "k", Value: []byte{1, 0}}).Status)
+	require.Equal(t, StatusMalformed, r.commit(Op{Action: ActionMark, Key: "k", Value: []byte{1, 0, 0}}).Status)
 }
 
 func TestASetHasExactlyItsMarksAndIsSmall(t *testing.T) {
