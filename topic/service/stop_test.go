@@ -201,7 +201,7 @@ func TestALostLeaseEndsTheDrainOfRun(t *testing.T) {
 
 	f := flag.NewFlagSet("", flag.ContinueOnError)
 	f.SetOutput(io.Discard)
-	args := []string{"-http", "127.0.0.1:0", "-serve", "", "-drain", "10s"}
+	args := []string{"-http", "127.0.0.1:0", "-serve", "", "-drain", "10s", "-stop-delay", "1h"}
 	cfg := stele.Config{Dir: t.TempDir(), DiskReserve: -1, Tick: 10 * time.Millisecond}
 	exit := make(chan error, 1)
 	go func() { exit <- Run(held.Context(), f, args, cfg, setup) }()
@@ -215,6 +215,11 @@ func TestALostLeaseEndsTheDrainOfRun(t *testing.T) {
 	<-began
 
 	locks.OK(leases.Break(locks.Ctx, "a", lease.BreakOptions{}))
-	require.NoError(t, <-exit)
+	select {
+	case err := <-exit:
+		require.NoError(t, err)
+	case <-locks.Ctx.Done():
+		t.Fatal("the workers go on during -stop-delay")
+	}
 	require.ErrorIs(t, <-ended, lease.ErrLost, "a drain that runs out has another cause")
 }
