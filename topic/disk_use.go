@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/stelelog/stele/internal/engine/batch"
 	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/internal/engine/partition"
 	"github.com/stelelog/stele/internal/health/problem"
@@ -12,6 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/text/quote"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/record"
 )
 
 // largestData implements access.Topics.LargestData.
@@ -38,7 +40,7 @@ func (m *Manager) largestData() string {
 	if err != nil || sizes[largest] < minLargest {
 		return ""
 	}
-	return describeLargest(&t, sizes[largest], m.slowestReader(largest), m.ownerOf(&t))
+	return describeLargest(&t, sizes[largest], m.slowestReader(largest), m.ownerOf(&t), m.endsWithLetter(&t))
 }
 
 // ownerOf names the topic whose postponed jobs t holds, or a queue whose dead letters it holds. It finds only the
@@ -67,6 +69,30 @@ func (m *Manager) ownerOf(t *metastore.Topic) (found problem.Subject) {
 				found = problem.Subject{Topic: nameOf(r.Incarnation), Queue: h.Name}
 			}
 		}
+	}
+	return found
+}
+
+// letterHeader is a header that the dead letters of queues and groups have.
+const letterHeader = "stele-reason"
+
+// endsWithLetter reports whether the newest record of a local replica of t is a dead letter. Only the consumers of a group
+// know its dead-letter topic, so nothing else shows that.
+func (m *Manager) endsWithLetter(t *metastore.Topic) (found bool) {
+	if reserved.HoldsMachine(t) {
+		return false
+	}
+
+	for _, r := range m.allReplicas() {
+		if r.Incarnation != t.Incarnation || found {
+			continue
+		}
+
+		// A replica that is empty or cannot be read returns no data.
+		last, _ := r.part.Fetch(partition.FetchRequest{From: r.part.LastHighWatermark() - 1, MaxBytes: 1}, nil)
+		_ = batch.ScanFingerprints(last.Data, func(_ storage.Offset, _ uint64, headers []record.Header) {
+			found = slices.ContainsFunc(headers, func(h record.Header) bool { return h.Key == letterHeader })
+		})
 	}
 	return found
 }
@@ -103,10 +129,11 @@ const minLargest = 1 << 20
 
 // describeLargest names the topic that takes the most space, and the commands that free it. It offers a size limit
 // only for a plain log, because that also removes unfinished jobs, dead letters, records that wait for a child, and live keys.
-// owner is the result of ownerOf.
-func describeLargest(t *metastore.Topic, bytes int64, reader ext.Hold, owner problem.Subject) string {
+// owner is the result of ownerOf, and letters that of endsWithLetter.
+func describeLargest(t *metastore.Topic, bytes int64, reader ext.Hold, owner problem.Subject, letters bool) string {
 	const keepAge = "`stele configure -topic {topic} -keep-age AGE`"
 	const deleteNow = "`stele delete -topic {topic} -grace 0`"
+	const removeLetters = "Save those that you need. Then run " + keepAge + ", which also removes old letters that still wait."
 	text := fmt.Sprintf("The topic {topic} takes the most, %d MiB.", bytes>>20)
 	kind, store, _ := reserved.Split(t.Name)
 
@@ -126,11 +153,13 @@ func describeLargest(t *metastore.Topic, bytes int64, reader ext.Hold, owner pro
 			"They keep their space until they have run. `stele queue retry` makes them due now, and `stele queue cancel` drops one.")
 	case owner.Topic != "":
 		text += owner.Fill(" It holds the dead letters of the queue {queue}, which `stele queue dead-letters -topic {topic} -name {queue}` lists. ") +
-			"Save those that you need. Then run " + keepAge + ", which also removes old letters that still wait."
+			removeLetters
 	case !reserved.HoldsMachine(t) && t.Config.Compact:
 		text += " It is compacted, so a retention limit would remove keys that are in use. " +
 			"Add disk space, or write tombstones for the keys that you no longer need. " +
 			"On a full disk, compaction runs only if the records that it keeps fit in the reserve."
+	case letters:
+		text += " It holds dead letters, which may be the only copies of records that were never handled. " + removeLetters
 	case !reserved.HoldsMachine(t):
 		text += " Shorten its retention with `stele configure -topic {topic} -keep-bytes SIZE` or " +
 			keepAge + ", or delete it with " + deleteNow + "."

@@ -19,7 +19,7 @@ func TestTheDiskAdviceForPostponedJobsNamesTheirTopic(t *testing.T) {
 		Config: metastore.TopicConfig{Partitions: reserved.Partitions},
 	}
 
-	advice := describeLargest(&hidden, 5<<20, ext.Hold{}, problem.Subject{Topic: "emails"})
+	advice := describeLargest(&hidden, 5<<20, ext.Hold{}, problem.Subject{Topic: "emails"}, false)
 	require.Contains(t, advice, "postponed jobs of the topic emails")
 	require.NotRegexp(t, "-keep-|stele delete", advice)
 }

@@ -3,6 +3,8 @@
 package drills
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"strings"
@@ -120,6 +122,35 @@ func TestTheAdviceForDeadLettersNamesTheirQueue(t *testing.T) {
 
 		require.NotRegexp(t, "-keep-bytes|stele delete", runCommand(t, f.Current(), "health").stdout)
 		mustRun(t, f.Current(), printed(t, f.Current(), "disk_full", "queue dead-letters")...)
+	})
+}
+
+func TestTheAdviceForAGroupsDeadLettersOffersNoSizeLimit(t *testing.T) {
+	longtest.SkipSlow(t)
+	startShell(t)
+
+	virtual.Test(t, func(t *testing.T) {
+		f := startWithSmallDisk(t)
+		f.Create("t", stele.TopicConfig{})
+		f.Create("events", stele.TopicConfig{})
+		f.Write("events", 0, feature.Words("a")...)
+
+		c, err := f.Current().NewConsumer(f.Ctx, stele.ConsumerConfig{Group: "g", Topics: []string{"events"}, DeadLetter: "t", MaxAttempts: 1})
+		require.NoError(t, err)
+		go c.Run(f.Ctx, func(context.Context, stele.ConsumerRecord) error { return errors.New("failed") })
+		f.Until("the letter arrives", func() bool { return len(f.Read("t")) == 1 })
+		require.NoError(t, c.Close(f.Ctx))
+
+		letter := f.Read("t")[0]
+		p, err := f.Current().NewProducer(stele.ProducerConfig{})
+		require.NoError(t, err)
+		fillWith(f, func(_ int, value []byte) error {
+			return feature.ErrOf(p.ProduceTo(f.Within(3*time.Second), "t", 0, stele.Record{Headers: letter.Headers, Value: value}))
+		})
+
+		health := runCommand(t, f.Current(), "health").stdout
+		require.Contains(t, health, "dead letters")
+		require.NotRegexp(t, "-keep-bytes|stele delete", health)
 	})
 }
 
