@@ -3,7 +3,9 @@
 package drills
 
 import (
+	"bytes"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -12,6 +14,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/feature"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/kv"
 	"github.com/stelelog/stele/topic/schedule"
 )
@@ -102,6 +105,30 @@ func recreatedUnderTimers(open func(*feature.Fixture) *schedule.Scheduler) func(
 			awaitTimers(f, "due a b")
 		}
 	}
+}
+
+// A drill cannot name this problem's subject, which is the random ID of the topic.
+func TestTheAdviceSavesTimersForATopicThatTheClusterNeverKnew(t *testing.T) {
+	longtest.SkipSlow(t)
+	startShell(t)
+
+	var file bytes.Buffer
+	feature.Run(t, 1, func(f *feature.Fixture) {
+		scheduler := schedulerS(f)
+		addTimers(f, scheduler)
+		f.OK(backup.Write(f.Ctx, f.Current(), &file, backup.Config{Topics: []string{scheduler.Topic()}}))
+	})
+
+	feature.Run(t, 1, func(f *feature.Fixture) {
+		f.Allow(10 * time.Minute)
+		f.OK(backup.Restore(f.Ctx, f.Current(), backup.RestoreConfig{}, &file))
+		f.Create("t", stele.TopicConfig{})
+		time.Sleep(90 * time.Second)
+
+		mustRun(f, f.Current(), strings.Replace(printed(f, f.Current(), scheduledTopicDeleted, "schedule redirect")[0], "NAME", "t", 1))
+		awaitTimers(f, "a b")
+		require.NotContains(f, runCommand(f, f.Current(), "health").stdout, scheduledTopicDeleted)
+	})
 }
 
 func TestADeletedTopicWithoutTimersIsNoProblem(t *testing.T) {
