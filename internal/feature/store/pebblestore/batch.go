@@ -114,42 +114,12 @@ func (r *Reader) Scan(first, end []byte, f func(key, value []byte) bool) {
 	r.scanStored(r.sought(first), r.storedEnd(end), func(key, value []byte) bool { return f(key[len(r.prefix):], value) })
 }
 
-// ScanBack is like Scan, from the last key to the first. It skips the runs of deleted keys that scans know, but
-// finds no new ones.
+// ScanBack is like Scan, from the last key to the first.
 func (r *Reader) ScanBack(first, end []byte, f func(key, value []byte) bool) {
 	if r.err != nil || (end != nil && bytes.Compare(first, end) >= 0) {
 		return
 	}
-
-	var stretches []pebble.IterOptions
-	storedEnd := r.storedEnd(end)
-	for upper, last := bytes.Clone(r.sought(first)), false; !last; {
-		var lower []byte
-		lower, upper, last = r.stretch(upper, storedEnd)
-		stretches = append(stretches, pebble.IterOptions{LowerBound: lower, UpperBound: upper})
-	}
-
-	for i := len(stretches) - 1; i >= 0 && r.scanStretchBack(&stretches[i], f); i-- {
-	}
-}
-
-// scanStretchBack reports whether the scan is to go on.
-func (r *Reader) scanStretchBack(bounds *pebble.IterOptions, f func(key, value []byte) bool) (more bool) {
-	it, err := r.from.NewIter(bounds)
-	if err != nil {
-		r.fail(err)
-		return false
-	}
-
-	more = true
-	for valid := it.Last(); valid && more; valid = more && it.Prev() {
-		value, err := it.ValueAndErr()
-		r.fail(err)
-		more = r.err == nil && f(it.Key()[len(r.prefix):], value)
-	}
-
-	r.fail(it.Close()) // it returns the iterator's error too
-	return more && r.err == nil
+	r.scanStoredBack(bytes.Clone(r.sought(first)), r.storedEnd(end), func(key, value []byte) bool { return f(key[len(r.prefix):], value) })
 }
 
 // Steps returns how many keys, also deleted ones, the reader's scans have passed. A seek counts as several.

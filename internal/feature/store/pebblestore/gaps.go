@@ -16,6 +16,9 @@ import (
 // between its keys. A scan that has walked one leaves a hint, the next Commit measures the gap, and later
 // scans seek past it. That Commit may never come, so a View also shows the gap to other views until then.
 // Gaps are local and in memory, and have no effect on results.
+//
+// Backwards, Pebble also steps over all old versions of a key, which it skips in the other direction. A backward scan
+// therefore remembers the gap above such a key, however short. That tells later scans the key, which they read forwards.
 const (
 	// minGap is the number of steps from which a gap is remembered. A seek counts as seekSteps.
 	minGap    = 128
@@ -28,6 +31,7 @@ const (
 type gap struct {
 	first, end []byte
 	rest       bool // it is what follows a key that was set in a gap
+	back       bool // a backward scan has found it, so it is useful even without deleted keys
 }
 
 // A gapList is sorted, and its gaps are disjoint.
@@ -87,7 +91,7 @@ func (g *gaps) fill(key []byte) {
 	old := g.pending[i]
 	after := keyAfter(key)
 	g.changed = true
-	g.pending[i] = gap{after, old.end, true}
+	g.pending[i] = gap{first: after, end: old.end, rest: true}
 	if bytes.Equal(after, old.end) {
 		g.pending = slices.Delete(g.pending, i, i+1)
 	}
@@ -151,9 +155,14 @@ func (g *gaps) measure(db *pebble.DB) error {
 			g.pending = g.pending.with(found)
 			g.changed = true
 		}
-		r.scanStored(hint.first, hint.end, func(_, _ []byte) bool { return true })
+
+		empty := true
+		r.scanStored(hint.first, hint.end, func(_, _ []byte) bool { empty = false; return true })
 		if r.err != nil {
 			return r.err
+		}
+		if empty && hint.back {
+			r.walked(hint)
 		}
 	}
 	g.show()
@@ -192,15 +201,7 @@ func (r *Reader) scanStored(first, end []byte, f func(key, value []byte) bool) {
 	// arrive accounts for the steps to a key from start, which is just after the previous one.
 	start := bytes.Clone(first)
 	counted := 0
-	arrive := func(key []byte) {
-		stats := it.Stats()
-		steps := stats.ForwardStepCount[pebble.InternalIterCall] + seekSteps*stats.ForwardSeekCount[pebble.InternalIterCall]
-		if steps-counted >= minGap && r.walked != nil && bytes.Compare(start, key) < 0 {
-			r.walked(gap{first: bytes.Clone(start), end: bytes.Clone(key)})
-		}
-		r.steps += steps - counted
-		counted = steps
-	}
+	arrive := func(key []byte) { r.noteWalk(it, &counted, gap{first: start, end: key}) }
 
 	for {
 		// A key is its own prefix. Next would step over each of its older versions that the memtable still has.
@@ -226,4 +227,73 @@ func (r *Reader) scanStored(first, end []byte, f func(key, value []byte) bool) {
 		lower, upper, last = r.stretch(upper, end)
 		it.SetBounds(lower, upper)
 	}
+}
+
+// scanStoredBack is ScanBack for stored keys.
+func (r *Reader) scanStoredBack(first, end []byte, f func(key, value []byte) bool) {
+	var stretches [][2][]byte
+	for upper, last := first, false; !last; {
+		var lower []byte
+		lower, upper, last = r.stretch(upper, end)
+		stretches = append(stretches, [2][]byte{lower, upper})
+	}
+
+	it, err := r.from.NewIter(&pebble.IterOptions{LowerBound: first, UpperBound: end})
+	if err != nil {
+		r.fail(err)
+		return
+	}
+	defer func() { r.fail(it.Close()) }()
+
+	// visit passes the iterator's key to f, and reports whether the scan is to go on.
+	previous := bytes.Clone(end)
+	var after []byte
+	counted := 0
+	visit := func() bool {
+		after = append(append(after[:0], it.Key()...), 0)
+		r.noteWalk(it, &counted, gap{first: after, end: previous, back: true})
+		previous = append(previous[:0], it.Key()...)
+
+		value, err := it.ValueAndErr()
+		r.fail(err)
+		return r.err == nil && f(it.Key(), value)
+	}
+
+	for _, stretch := range slices.Backward(stretches) {
+		lower, upper := stretch[0], stretch[1]
+
+		// If the stretch ends just after a key, no other can come first.
+		if key, ok := bytes.CutSuffix(upper, []byte{0}); ok && bytes.Compare(lower, key) <= 0 {
+			it.SetBounds(key, upper)
+			if it.First() && !visit() {
+				return
+			}
+			r.fail(it.Error())
+			upper = key
+		}
+
+		it.SetBounds(lower, upper)
+		for it.Last(); it.Valid() && r.err == nil; it.Prev() {
+			if !visit() {
+				return
+			}
+		}
+		if r.fail(it.Error()); r.err != nil {
+			return
+		}
+	}
+	r.noteWalk(it, &counted, gap{first: first, end: previous, back: true})
+}
+
+// noteWalk accounts for the steps of an iterator beyond those that are counted, in which it has crossed g. It copies g.
+func (r *Reader) noteWalk(it *pebble.Iterator, counted *int, g gap) {
+	const call = pebble.InternalIterCall
+	stats := it.Stats()
+	steps := stats.ForwardStepCount[call] + stats.ReverseStepCount[call] + seekSteps*(stats.ForwardSeekCount[call]+stats.ReverseSeekCount[call])
+
+	if steps-*counted >= minGap && r.walked != nil && bytes.Compare(g.first, g.end) < 0 {
+		r.walked(gap{first: bytes.Clone(g.first), end: bytes.Clone(g.end), back: g.back})
+	}
+	r.steps += steps - *counted
+	*counted = steps
 }

@@ -35,6 +35,19 @@ func (f fixture) list(first, end string, limit int) (keys []string, steps int) {
 	return keys, steps
 }
 
+// listBack is like list, from the last key.
+func (f fixture) listBack(first, end string, limit int) (keys []string, steps int) {
+	steps, err := View(f.DB, func(r *Reader) (int, error) {
+		r.ScanBack([]byte(first), []byte(end), func(key, _ []byte) bool {
+			keys = append(keys, string(key))
+			return len(keys) < limit
+		})
+		return r.steps, nil
+	})
+	assert.NoError(f.t, err)
+	return keys, steps
+}
+
 func (f fixture) change(set, remove []string) {
 	require.NoError(f.t, f.Write(func(w Writer) {
 		for _, key := range remove {
@@ -111,6 +124,39 @@ func TestAScanSkipsTheOldVersionsOfAKey(t *testing.T) {
 	require.Equal(t, []string{"k", "k\x00", "l"}, keys)
 }
 
+func TestABackwardScanWalksDeletedKeysAndOldVersionsOnce(t *testing.T) {
+	env, f := envOf(t, simfs.New(1), "db")
+	var err error
+	f.DB, err = Open(env, NewMemory(1<<30)) // no flush helps
+	require.NoError(t, err)
+	defer f.Close()
+
+	live := []string{"k", "k\x00", "l", "n"}
+	deleted := slices.Concat(numbered("b", 0, 500), numbered("m", 0, 500), numbered("x", 0, 500))
+	f.change(deleted, nil)
+	f.change(nil, deleted)
+	for range 200 {
+		f.change(live[1:], nil)
+		f.commit()
+	}
+	f.change(live[:1], nil)
+	f.commit()
+	slices.Reverse(live)
+
+	keys, steps := f.listBack("a", "z", 10)
+	require.Equal(t, live, keys)
+	require.Greater(t, steps, len(deleted))
+
+	for round := range 3 {
+		keys, steps = f.listBack("a", "z", 10)
+		require.Equal(t, live, keys)
+		require.Less(t, steps, minGap, "round %d", round)
+
+		f.change(live, nil)
+		f.commit()
+	}
+}
+
 func TestGapsHideNoKey(t *testing.T) {
 	f, rng := open(t, simfs.New(1)), rand.New(rand.NewPCG(1, 1))
 	defer f.Close()
@@ -140,7 +186,10 @@ func TestGapsHideNoKey(t *testing.T) {
 		case 3:
 			first, end = "a", "z"
 		}
-		keys, _ := f.list(first, end, 10_000)
+		keys, _ := f.listBack(first, end, 10_000)
+		slices.Reverse(keys)
+		require.Equal(t, fmt.Sprint(within(committed, first, end)), fmt.Sprint(keys))
+		keys, _ = f.list(first, end, 10_000)
 		require.Equal(t, fmt.Sprint(within(committed, first, end)), fmt.Sprint(keys))
 		keys, err := Update(f.DB, func(b *Batch) ([]string, error) { return list(&b.Reader, first, end, 10_000), nil })
 		require.NoError(t, err)
