@@ -9,6 +9,7 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/engine/local"
 	"github.com/stelelog/stele/internal/engine/wire"
+	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -43,6 +44,7 @@ type Clock struct {
 	asked   atomic.Pointer[anchor] // on a client, the last result of ask
 	past    atomic.Pointer[cachedPast]
 	resting atomic.Bool   // the checkpoint may be older than pollEvery; see rest.go
+	updated notify.Signal // current has been replaced
 	tried   chan struct{} // closed when the time is known, or has not been for patience
 }
 
@@ -59,6 +61,15 @@ func (c *Clock) Read() (Reading, bool) {
 		r.line = r.line.with(c.lastRestore())
 	}
 	return r, ok
+}
+
+// Updated returns a channel that is closed when the time may next have jumped, as after the clocks were set. That is
+// also about every ten seconds. c may be nil.
+func (c *Clock) Updated() <-chan struct{} {
+	if c == nil {
+		return nil
+	}
+	return c.updated.Wait()
 }
 
 // present is Read for callers that need no ages. It never reads the metadata.

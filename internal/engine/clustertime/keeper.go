@@ -145,6 +145,7 @@ func (k *keeper) update(leader raftlog.NodeID, saved *line) bool {
 	if !leads && (l != nil || !k.impatient()) {
 		if copied {
 			k.current.Store(&anchor{*l, p.at})
+			k.updated.Broadcast()
 		}
 		return copied
 	}
@@ -163,6 +164,7 @@ func (k *keeper) update(leader raftlog.NodeID, saved *line) bool {
 			zap.Duration("by", next.wall().earliest-l.wall().earliest))
 	}
 	k.current.Store(&anchor{next, p.at})
+	k.updated.Broadcast()
 	voted := next.agreed || next.spread > 0
 	k.ready()
 	if !leads {

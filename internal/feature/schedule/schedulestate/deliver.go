@@ -30,8 +30,10 @@ const (
 	// gather is the least pause between checks for due timers, in which due records collect into
 	// batches.
 	gather = 10 * time.Millisecond
-	// poll is the longest pause while there are records. Clocks and leaders may change.
+	// poll is the longest pause while there is work that is due. Leaders may change.
 	poll = 250 * time.Millisecond
+	// longestRest is the longest pause while all timers are further away.
+	longestRest = time.Minute
 	// namedRecords bounds the timers that one command names, each of which may be a large record.
 	namedRecords = 16
 )
@@ -88,6 +90,10 @@ func (s *store) Run(ctx context.Context) {
 	clock.Loop(ctx, nil, func() clock.Wake {
 		s.settleSent(ctx)
 
+		// These come before the pass, so that a rest misses no change.
+		_, metadata := s.env.Meta.Watch()
+		clocks := s.env.Time.Updated()
+
 		standby := s.env.Standby()
 		h, err := view(s.DB, (*tables).header)
 		wait := poll
@@ -104,6 +110,9 @@ func (s *store) Run(ctx context.Context) {
 		} else {
 			c.unknown.End()
 		}
+		if h.Due > 0 || c.survey.goesOn(h) || len(c.orphans) > 0 {
+			wait = min(wait, poll)
+		}
 
 		switch {
 		case err != nil:
@@ -111,6 +120,8 @@ func (s *store) Run(ctx context.Context) {
 			return clock.Wake{}
 		case h.Waiting+h.Due == 0:
 			return clock.Wake{On: s.committed}
+		case wait > poll:
+			c.rest(ctx, wait, standby == 0, metadata, clocks)
 		case standby > 0 || (wait > 0 && wait <= gather):
 			return clock.Wake{After: max(wait, gather)}
 		case wait > 0:
@@ -119,6 +130,33 @@ func (s *store) Run(ctx context.Context) {
 		}
 		return clock.Wake{After: time.Nanosecond}
 	})
+}
+
+// rest waits for a timer that is further away than poll, or for a commit or a change that may bring it nearer. Only a
+// commit on the leader ends it before poll, so that a busy cluster does not keep a thousand stores awake.
+func (c *courier) rest(ctx context.Context, wait time.Duration, leads bool, metadata, clocks <-chan struct{}) {
+	due := time.NewTimer(wait)
+	defer due.Stop()
+
+	var prompt <-chan struct{}
+	if leads {
+		prompt = c.committed
+	}
+	_ = clock.Sleep(ctx, gather, nil) // the loop checks ctx
+	select {
+	case <-time.After(poll - gather):
+	case <-prompt:
+		return
+	case <-ctx.Done():
+	}
+
+	select {
+	case <-due.C:
+	case <-c.committed:
+	case <-metadata:
+	case <-clocks:
+	case <-ctx.Done():
+	}
 }
 
 // fire proposes a command if timers are due, and returns how long to wait until the next call. Its
@@ -142,14 +180,14 @@ func (c *courier) fire(ctx context.Context, h header, standby time.Duration) (ti
 		left = onWall
 	}
 
-	named, wait := c.local.Take(namedRecords, standby, poll)
+	named, wait := c.local.Take(namedRecords, standby, longestRest)
 	slices.SortFunc(named, slot.compare)
 	fire.named = slices.Compact(named)
 
 	switch {
 	case len(fire.named) > 0:
 	case left > 0:
-		return max(min(time.Duration(min(left, poll.Milliseconds()))*time.Millisecond, wait), time.Millisecond), nil
+		return max(min(time.Duration(min(left, longestRest.Milliseconds()))*time.Millisecond, wait), time.Millisecond), nil
 	case c.timers.observe(first) < standby:
 		return poll, nil
 	case fire.now-h.fired < uint64(gather.Milliseconds()) && uint64(-left) < fire.now-h.fired: // the last command left none behind

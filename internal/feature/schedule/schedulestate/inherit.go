@@ -106,6 +106,9 @@ type survey struct {
 	at              time.Time // monotonic; zero if it found work
 }
 
+// goesOn reports whether the survey has found work, or has yet to see the newest records.
+func (s survey) goesOn(h header) bool { return s.at.IsZero() || s.serial != h.serial }
+
 // inherit addresses the records of missing topics to their successors, and reports those that have none. Its errors
 // are those of the database.
 func (c *courier) inherit(ctx context.Context, h header, standby time.Duration) error {

@@ -150,13 +150,13 @@ func (c *courier) recur(ctx context.Context, h header, standby time.Duration) (t
 	reading, known := c.env.Time.Read()
 	if !known || h.repeatFloor == (slot{}) {
 		c.unknown.End()
-		return poll, nil
+		return longestRest, nil // fire polls for the time
 	}
 
 	now := reading.Continued()
 	if left := time.UnixMilli(int64(h.repeatFloor.timeOfDay(0))).Sub(now); left > 0 {
 		c.unknown.End()
-		return min(max(left, time.Millisecond), poll), nil
+		return min(max(left, time.Millisecond), longestRest), nil
 	}
 
 	plan, err := view(c.DB, func(t *tables) recurPlan {
