@@ -19,7 +19,7 @@ const defaultHandledTTL = 30 * 24 * time.Hour
 
 // Worker returns a handler for a queue whose jobs change only the store. Unless the job has been handled, the handler
 // calls [Store.Once] with the empty step and f, and fails if f does. A conflict repeats f, so a handler that calls another
-// service must use Once itself.
+// service must use Once itself. Unlike with Once, each read of f is linearizable.
 //
 // A job can have only one Worker in a store, and a second one returns an error.
 //
@@ -76,13 +76,14 @@ func (s *Store) handleOnce(ctx context.Context, job Job, f func(context.Context,
 		return err
 	}
 	t.run = f
+	t.reads = linearizableReads
 	return s.commitOne(ctx, t)
 }
 
 // handleWithKey is handleOnce below cluster version 13.
 func (s *Store) handleWithKey(ctx context.Context, d ident.Delivery, f func(context.Context, *Tx) error) error {
 	key := expiringKey(d)
-	_, err := s.Transact(ctx, func(ctx context.Context, tx *Tx) error {
+	_, err := s.transact(ctx, linearizableReads, func(ctx context.Context, tx *Tx) error {
 		if done, err := s.hasKey(ctx, key); done || err != nil {
 			return err
 		}

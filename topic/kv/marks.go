@@ -40,6 +40,7 @@ type task struct {
 	mark  kvstate.Mark
 	watch func() func() bool // see ident.Delivery.Watch
 	run   func(context.Context, *Tx) error
+	reads readMode
 	index int // among the records of OnceEach
 }
 

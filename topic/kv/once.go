@@ -30,8 +30,8 @@ type Job interface {
 }
 
 // Once commits the ops of f exactly once for a job and a step. Call it inside an ordinary handler, after any call of
-// another service. It runs f as [Store.Transact] does, so f may run again, even for a step that is done, and should have
-// no other effects.
+// another service. It runs f as [Store.Transact] does, so f may read outdated values and run again, even for a step that
+// is done. It should have no other effects: return a verdict such as queue.Permanent, instead of settling the job in f.
 //
 // The step is a constant of up to 64 bytes that names the change, such as "charge". A handler that makes several changes
 // gives each a step of its own: within one call of a handler by Run, a second Once of a step that is done returns an
@@ -62,6 +62,7 @@ func (s *Store) Once(ctx context.Context, job Job, step string, f func(ctx conte
 		return err
 	}
 	t.run = f
+	t.reads = nearReads
 
 	// After Receive, a program may be passing the message to its handler again.
 	if d := job.Internals(); d.Attempt.InRun() {
@@ -93,6 +94,7 @@ func (s *Store) OnceEach(
 			return failed(&records[0], err) // none is done
 		}
 		t.index = i
+		t.reads = nearReads
 		t.run = func(ctx context.Context, tx *Tx) error { return f(ctx, tx, records[i]) }
 		tasks[i] = t
 	}
@@ -172,7 +174,7 @@ func (s *Store) commitAll(ctx context.Context, tasks []task) (failed int, _ erro
 func (s *Store) commitTogether(ctx context.Context, tasks []task) (refused bool, _ error) {
 	var refusal error
 	runs := 0
-	_, err := s.Transact(ctx, func(ctx context.Context, tx *Tx) error {
+	_, err := s.transact(ctx, tasks[0].reads, func(ctx context.Context, tx *Tx) error {
 		// A batch that reads many keys could lose to other writers forever.
 		if runs++; runs > maxBatchRuns && len(tasks) > 1 {
 			refusal = errDivide

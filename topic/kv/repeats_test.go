@@ -15,6 +15,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/topic/kv"
+	"github.com/stelelog/stele/topic/topictest"
 	"github.com/stelelog/stele/transport"
 )
 
@@ -122,7 +123,8 @@ func TestTheStoresReadsDoNotMakeARunSlow(t *testing.T) {
 
 func TestGetManyInATransactionTakesOneRead(t *testing.T) {
 	runDistant(t, func(s *service) {
-		s.NoError(s.transact(func(ctx context.Context, tx *kv.Tx) error {
+		// A worker's reads are linearizable, so each costs a round trip on a member too.
+		worker := s.store.Worker(func(ctx context.Context, tx *kv.Tx, _ stele.QueueMessage) error {
 			var took []time.Duration
 			for _, keys := range [][]string{{"one"}, numberedKeys(280)} {
 				began := time.Now()
@@ -132,6 +134,7 @@ func TestGetManyInATransactionTakesOneRead(t *testing.T) {
 			s.Log(took)
 			s.Less(slices.Max(took), 2*slices.Min(took))
 			return nil
-		}))
+		})
+		s.NoError(worker(s.Ctx, topictest.Job(stele.Record{})))
 	})
 }

@@ -25,6 +25,7 @@ const maxHeldBytes = 64 << 20
 type Tx struct {
 	store    *Store
 	token    uint32   // of the transaction's claim in the lines of hot keys, or 0
+	near     bool     // its reads may be stale
 	snapshot snapshot // is read in place of the store
 
 	// mu guards the other fields. It is not held during requests. They do not change once ended is set.

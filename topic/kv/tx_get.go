@@ -7,7 +7,7 @@ import (
 	"github.com/stelelog/stele/internal/feature/kv/kvstate"
 )
 
-// Get is like [Store.Get], but it is always linearizable, and returns the same entry for a key each time.
+// Get is like [Store.Get], but returns the same entry for a key each time. [Store.Transact] says how fresh that is.
 //
 // It sees the transaction's own ops. A value that those have written has a revision that is not 0, and that no commit
 // has. After an [Add] alone, Get reads the key to compute the sum, so the commit then conflicts with other additions.
@@ -114,7 +114,6 @@ func (tx *Tx) noteReadLocked(e Entry) {
 }
 
 // fetchKeys returns an item for each key, all as of one moment, and a revision that the store then had reached.
-// The reads are linearizable: the function may return an error because of a value, which a stale one would not justify.
 func (tx *Tx) fetchKeys(ctx context.Context, keys []string) ([]kvstate.Item, Revision, error) {
 	if len(keys) == 0 {
 		return nil, 0, nil
@@ -123,7 +122,7 @@ func (tx *Tx) fetchKeys(ctx context.Context, keys []string) ([]kvstate.Item, Rev
 
 	// A single key can share a request with the reads of other callers.
 	if len(keys) == 1 {
-		item, err := tx.store.getItem(ctx, keys[0], false)
+		item, err := tx.store.getItem(ctx, keys[0], tx.near)
 		if err == nil && item.Claimed {
 			item, err = tx.awaitKey(ctx, keys[0])
 		}
@@ -131,7 +130,10 @@ func (tx *Tx) fetchKeys(ctx context.Context, keys []string) ([]kvstate.Item, Rev
 		return []kvstate.Item{item}, Revision(item.Revision), err
 	}
 
-	r, err := tx.store.readMany(ctx, keys, false)
+	r, err := tx.store.readMany(ctx, keys, tx.near)
+	if tx.mayBeRefusedForStaleReads(err) { // the values may have shrunk, and no check will cover a read that has failed
+		r, err = tx.store.readMany(ctx, keys, false)
+	}
 	if claimed := r.Index > 0; err == nil && claimed {
 		if err = tx.awaitLines(ctx, keys); err == nil {
 			r, err = tx.store.readMany(ctx, keys, false)

@@ -10,7 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/since"
 )
 
-// List is like [Store.List], but it is always linearizable, and sees the transaction's own ops as [Tx.Get] does. The
+// List is like [Store.List], but is as fresh as [Tx.Get], and likewise sees the transaction's own ops. The
 // transaction is repeated if a key in the range that the page covers is added, changed or removed before the commit.
 // A page with a Next covers the range only up to its last key, so a Limit avoids conflicts.
 //
@@ -98,7 +98,7 @@ func (tx *Tx) knownPageLocked(q kvstate.Request) (kvstate.Response, bool) {
 
 // fetchPage is like fetchKeys for a listing.
 func (tx *Tx) fetchPage(ctx context.Context, q kvstate.Request) (kvstate.Response, error) {
-	r, err := tx.store.readPage(ctx, q, stores.Read{})
+	r, err := tx.store.readPage(ctx, q, stores.Read{Stale: tx.near})
 	if claimed := r.Index > 0; err == nil && claimed {
 		if err = tx.awaitLines(ctx, []string{q.Line()}); err == nil {
 			r, err = tx.store.readPage(ctx, q, stores.Read{})

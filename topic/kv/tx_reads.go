@@ -139,15 +139,15 @@ func (r *readSet) outdatedBy(err error) *outdatedRead {
 	return nil
 }
 
-// heldTogether reports whether all reads are known to be of one moment, because they have one source.
-func (r *readSet) heldTogether() bool {
-	return r.requests == 0 || (r.requests == 1 && !r.usedSnapshot)
+// heldTogether reports whether all reads are known to be of one moment of the call, because they have one linearizable source.
+func (r *readSet) heldTogether(stale bool) bool {
+	return r.requests == 0 || (r.requests == 1 && !r.usedSnapshot && !stale)
 }
 
 // check returns a read that has changed, if the reads may never have been current together. It then also returns
 // them all as of one revision, unless they exceed one request.
-func (r *readSet) check(ctx context.Context, s *Store) (outdated *outdatedRead, current snapshot, _ error) {
-	if r.heldTogether() {
+func (r *readSet) check(ctx context.Context, s *Store, stale bool) (outdated *outdatedRead, current snapshot, _ error) {
+	if r.heldTogether(stale) {
 		return nil, snapshot{}, nil
 	}
 

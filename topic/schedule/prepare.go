@@ -21,8 +21,8 @@ import (
 type step = access.Step[Item]
 
 // prepareCommit returns the scheduler's part of a key-value store's commit.
-func (s *Scheduler) prepareCommit(ctx context.Context, steps []step) ([]byte, error) {
-	all, now, err := s.prepare(ctx, "ops", steps)
+func (s *Scheduler) prepareCommit(ctx context.Context, steps []step, barrier func(context.Context) error) ([]byte, error) {
+	all, now, err := s.prepare(ctx, "ops", steps, barrier)
 	if err != nil {
 		return nil, err
 	}
@@ -37,8 +37,8 @@ func (s *Scheduler) prepareCommit(ctx context.Context, steps []step) ([]byte, er
 }
 
 // prepare checks steps and converts them for the store. Errors call them list. If one has a time of day or recurs, it
-// also returns the cluster's time, in Unix ms.
-func (s *Scheduler) prepare(ctx context.Context, list string, steps []step) ([]schedulestate.Item, uint64, error) {
+// also returns the cluster's time, in Unix ms. barrier brings the node's metadata up to date.
+func (s *Scheduler) prepare(ctx context.Context, list string, steps []step, barrier func(context.Context) error) ([]schedulestate.Item, uint64, error) {
 	now, err := s.now(ctx, steps)
 	if err != nil {
 		return nil, 0, err
@@ -46,7 +46,7 @@ func (s *Scheduler) prepare(ctx context.Context, list string, steps []step) ([]s
 
 	// An item that is addressed to an earlier topic of its name would be discarded when it is due.
 	if slices.ContainsFunc(steps, func(st step) bool { return !st.Cancels }) {
-		if err := s.env.Meta.Barrier(ctx); err != nil {
+		if err := barrier(ctx); err != nil {
 			return nil, 0, err
 		}
 	}

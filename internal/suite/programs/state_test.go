@@ -4,6 +4,7 @@ package programs
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -240,6 +241,8 @@ func (w *kvWorkload) write(c *client) {
 			w.perform(c, &a, func(ctx context.Context) error { _, err := store.DeletePrefix(ctx, a.key); return err })
 		case 2:
 			w.modify(c, store)
+		case 3:
+			w.readInTransaction(c, store)
 		}
 		var seen kv.Entry
 		read := access{key: drawKey(c), reads: true}
@@ -271,6 +274,20 @@ func (w *kvWorkload) modify(c *client, store *kv.Store) {
 			return kv.Put(a.key, []byte(a.value)), nil
 		})
 		return err
+	})
+}
+
+// readInTransaction reads a key in a function that writes nothing or fails, so that no commit checks the read.
+func (w *kvWorkload) readInTransaction(c *client, store *kv.Store) {
+	a := access{key: drawKey(c), reads: true}
+	result := []error{nil, errors.New("declined")}[c.rng.IntN(2)]
+	w.perform(c, &a, func(ctx context.Context) error {
+		_, err := store.Transact(ctx, func(ctx context.Context, tx *kv.Tx) error {
+			e, err := tx.Get(ctx, a.key)
+			a.old = string(e.Value)
+			return cmp.Or(ignore(err, kv.ErrNotFound), result)
+		})
+		return ignore(err, result)
 	})
 }
 
