@@ -24,7 +24,7 @@ import (
 //	11 type 80          reports of those streams
 //	12 types up to 84   changing an attachment's delay; moves that add two replicas; new requests and
 //	                    commands of transactions and leases
-//	13 type 85          new commands of key-value stores
+//	13 type 85          new commands of key-value stores and queues; the eras of partitions
 //
 // A command is not proposed before the cluster has its version. If one reaches the log anyway,
 // it is rejected at apply, but builds that do not know its type can no longer use the state.

@@ -282,7 +282,14 @@ func queueCalls(ctx context.Context, n *stele.Node) []call {
 		{"Queue.RetryNow", "alter queue:in/q", func() error { return errOf(q.RetryNow(ctx, nil)) }},
 		{"Queue.Pause", "alter queue:in/q", func() error { return q.Pause(ctx) }},
 		{"Queue.Resume", "alter queue:in/q", func() error { return q.Resume(ctx) }},
-		{"Queue.SetConfig", "alter queue:in/q, " + letters, func() error { return q.SetConfig(ctx, stele.QueueConfig{DeadLetter: "dead"}) }},
+		{"Queue.SetConfig", "alter queue:in/q, " + letters, func() error {
+			return q.SetConfig(ctx, stele.QueueConfig{DeadLetter: "dead", TenantHeader: "tenant"})
+		}},
+		{"Queue.Tenants", "view queue:in/q", func() error { return errOf(q.Tenants(ctx)) }},
+		{"Queue.Explain", "view queue:in/q", func() error { return errOf(q.Explain(ctx, 0, 0)) }},
+		{"Queue.PauseTenant", "alter queue:in/q", func() error { return q.PauseTenant(ctx, "a") }},
+		{"Queue.ResumeTenant", "alter queue:in/q", func() error { return q.ResumeTenant(ctx, "a") }},
+		{"Queue.CancelTenant", "alter queue:in/q", func() error { return errOf(q.CancelTenant(ctx, "a")) }},
 		{"Queue.Replay", "alter queue:in/q", func() error { return q.Replay(ctx, stele.FromStart()) }},
 		{"DeleteQueue", "delete queue:in/q", func() error { return n.DeleteQueue(ctx, "in", "q") }},
 	}

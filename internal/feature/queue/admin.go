@@ -1,6 +1,7 @@
 package queue
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -19,9 +20,11 @@ import (
 func Stored(topicName string, c Config) (Config, error) {
 	settings, err := settingsOf(c, topicName, "")
 	out := configOf(settings)
-	if c.MaxAttempts != 0 { // an invalid number may not fit the settings
-		out.MaxAttempts = c.MaxAttempts
-	}
+
+	// An invalid number may not fit the settings.
+	out.MaxAttempts = cmp.Or(c.MaxAttempts, out.MaxAttempts)
+	out.Concurrency = c.Concurrency
+	out.TenantConcurrency = c.TenantConcurrency
 	return out, err
 }
 

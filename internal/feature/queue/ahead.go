@@ -200,7 +200,16 @@ func (p *pairedLeases) startsWithin(matches func(pairedLease) bool) time.Duratio
 
 // awaitCanceled returns once no worker can start a job that has been canceled, and that it may have leased ahead.
 func (s *server) awaitCanceled(ctx context.Context, queue queuestate.Token, job storage.Offset) error {
-	left := s.paired.startsWithin(func(l pairedLease) bool { return l.queue == queue && l.first <= job && job <= l.last })
+	return s.awaitMatching(ctx, func(l pairedLease) bool { return l.queue == queue && l.first <= job && job <= l.last })
+}
+
+// awaitPairs is awaitCanceled for any job of a queue, as after the pause of a tenant.
+func (s *server) awaitPairs(ctx context.Context, queue queuestate.Token) error {
+	return s.awaitMatching(ctx, func(l pairedLease) bool { return l.queue == queue })
+}
+
+func (s *server) awaitMatching(ctx context.Context, matches func(pairedLease) bool) error {
+	left := s.paired.startsWithin(matches)
 	if left <= 0 {
 		return nil
 	}

@@ -282,7 +282,7 @@ func (q *Queue) send(p uint32, cq *callQueue, b callBatch) (r reply) {
 	}
 	format := usualFormat
 	if b.limit > 0 && !slices.ContainsFunc(b.calls, func(c *call) bool { return c.limit > 0 && !c.cautious }) {
-		format = q.service.newestFormat()
+		format = q.service.requestFormat(q.service.newestFormat())
 	}
 	request := newRequest(format, q.partition(p), arguments{limit: b.limit}, op)
 	request.Once = true

@@ -107,7 +107,7 @@ func (s *Service) copyOfCatalog(ctx context.Context, t metastore.Topic) []queues
 }
 
 func (s *Service) list(ctx context.Context, p ext.Partition) ([]queuestate.Definition, error) {
-	f := usualFormat
+	f := s.requestFormat(usualFormat)
 	response, err := s.callIn(ctx, f, p, queuestate.Op{Kind: kindList})
 	if err != nil {
 		return nil, err

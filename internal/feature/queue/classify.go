@@ -23,13 +23,13 @@ func (s *Service) Classify(ctx context.Context, n *permit.Needs, p ext.Partition
 	case queuestate.Lease, queuestate.Ack, queuestate.Nack, queuestate.Extend, queuestate.Reject, queuestate.Release, queuestate.GiveUp,
 		queuestate.Snooze, kindWatch, kindRecheck:
 		s.need(ctx, n, auth.Read, p, op.Queue)
-	case kindJobs:
+	case kindJobs, kindTenants, kindExplain:
 		s.need(ctx, n, permit.View, p, op.Queue)
 	case kindStatus, kindLetters:
 		s.need(ctx, n, auth.Describe, p, op.Queue)
 	case kindList:
 		n.Topic(auth.Describe, p.Incarnation)
-	case kindSynced, kindCover: // they only wait
+	case kindSynced, kindCover, kindHasFlow: // they only wait, or precede a change that is checked itself
 		n.Anyone()
 	case queuestate.Create:
 		requireHome(n, p)
@@ -43,15 +43,16 @@ func (s *Service) Classify(ctx context.Context, n *permit.Needs, p ext.Partition
 		for _, def := range op.Definitions {
 			classifySettings(n, p, name, def.Settings)
 		}
-	case queuestate.Cancel, queuestate.RetryAll, queuestate.Retry:
+	case queuestate.Cancel, queuestate.RetryAll, queuestate.Retry, kindCancelTenant:
 		s.need(ctx, n, auth.Alter, p, op.Queue)
-	case queuestate.Replay, queuestate.Pause, queuestate.Unpause:
+	case queuestate.Replay, queuestate.Pause, queuestate.Unpause, queuestate.PauseTenant, queuestate.ResumeTenant:
 		requireHome(n, p)
 		s.need(ctx, n, auth.Alter, p, op.Queue)
 	case queuestate.Delete:
 		requireHome(n, p)
 		s.need(ctx, n, auth.Delete, p, op.Queue)
-	case queuestate.Confirm, queuestate.Sync, queuestate.Park, queuestate.Parked, queuestate.Unpark, queuestate.Resume, queuestate.Recount:
+	case queuestate.Confirm, queuestate.Sync, queuestate.Park, queuestate.Parked, queuestate.Unpark, queuestate.Resume, queuestate.Recount,
+		queuestate.CancelSet, queuestate.Defer:
 		n.MembersOnly()
 	}
 }
@@ -95,7 +96,7 @@ func (s *Service) need(ctx context.Context, n *permit.Needs, op auth.Operation, 
 		if err != nil {
 			return "", err
 		}
-		settings, err := settingsInStatus(response)
+		settings, err := settingsInStatus(response, queuestate.V2)
 		return settings.Name, err
 	})
 

@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/engine/access"
 	"github.com/stelelog/stele/internal/feature/deliver/flat"
+	"github.com/stelelog/stele/internal/feature/queue/offsets"
 	"github.com/stelelog/stele/internal/feature/queue/queuestate"
 	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/storage"
@@ -164,7 +165,7 @@ type jobView struct {
 	now     queuestate.Millis // on the state's clock
 	parking []queuestate.Task // these may already be on disk too
 
-	canceled []storage.Offset // sorted; these may still be on disk
+	canceled *offsets.Set // these may still be on disk
 }
 
 // listJobs serves kindJobs.
@@ -187,9 +188,11 @@ func (s *server) listJobs(ctx context.Context, stage queuestate.Stage, op queues
 			entries: q.List(stage, from.Offset, start, end, pageJobs),
 			shelf:   shelfOf(q),
 			parking: q.Parking(),
+
+			canceled: new(offsets.Set),
 		}
 		if stage == queuestate.StageDelayed {
-			v.canceled = slices.Clone(q.Tombstones())
+			v.canceled = q.Tombstones()
 		}
 	})
 
@@ -243,9 +246,8 @@ func (s *server) buildJobPage(v jobView, onDisk, preview bool) (page jobPage, er
 		}
 
 		job := Job{Offset: e.Offset, Attempts: int(e.Attempts), Error: e.Cause}
-		_, canceled := slices.BinarySearch(v.canceled, e.Offset)
 		switch {
-		case canceled, onDisk && slices.ContainsFunc(v.parking, func(t queuestate.Task) bool { return t.Offset == e.Offset }):
+		case v.canceled.Has(e.Offset), onDisk && slices.ContainsFunc(v.parking, func(t queuestate.Task) bool { return t.Offset == e.Offset }):
 			continue
 		case e.Body != "":
 			b := decodeBody(e.Body)

@@ -10,14 +10,15 @@ import (
 
 // PeekConfig is like Config, but wakes no replica. Its result may be stale.
 func (q *Queue) PeekConfig(ctx context.Context) (Config, error) {
-	request := newRequest(queuestate.V2, q.home, arguments{stale: true}, queuestate.Op{Kind: kindStatus, Queue: q.id})
+	format := q.service.requestFormat(usualFormat)
+	request := newRequest(format, q.home, arguments{stale: true}, queuestate.Op{Kind: kindStatus, Queue: q.id})
 	request.Idempotent = true
 	response, err := q.service.host.Call(ctx, request)
 	if err != nil {
 		return Config{}, unchanged(err)
 	}
 
-	settings, err := settingsInStatus(response)
+	settings, err := settingsInStatus(response, format)
 	return configOf(settings), err
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 
 	"github.com/stelelog/stele/internal/engine/ext"
 	"github.com/stelelog/stele/internal/engine/lineage"
@@ -26,6 +27,7 @@ type Queue struct {
 	hung       hungCalls
 	sources    sources
 	refusals   lineage.Refusals
+	gate       atomic.Pointer[gate] // nil until the queue is declared
 }
 
 type identity struct {
@@ -69,7 +71,7 @@ func (q *Queue) Status(ctx context.Context) (s Status, err error) {
 	}
 
 	s.Config = configOf(q.settings)
-	const format = queuestate.V3
+	format := q.service.requestFormat(queuestate.V3)
 	var mu sync.Mutex
 	err = eachPartition(n, func(p uint32) error {
 		response, err := q.service.callIn(ctx, format, q.partition(p), queuestate.Op{Kind: kindStatus, Queue: q.id})
@@ -120,10 +122,7 @@ func (q *Queue) updateOp(ctx context.Context, cfg Config) (queuestate.Op, error)
 	if err != nil {
 		return queuestate.Op{}, err
 	}
-	if err := q.service.check(ctx); err != nil {
-		return queuestate.Op{}, err
-	}
-	if err := q.service.admit(ctx, settings); err != nil {
+	if err := q.service.admit(ctx, q.home, settings); err != nil {
 		return queuestate.Op{}, err
 	}
 	return queuestate.Op{Kind: queuestate.Update, Queue: q.id, Definitions: []queuestate.Definition{{Settings: settings}}}, nil

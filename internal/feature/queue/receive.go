@@ -94,7 +94,7 @@ func (q *Queue) ReceiveWithin(ctx context.Context, limit int, wait time.Duration
 	if messages, err = q.receive(ctx, call{limit: limit}, timer.C, nil); len(messages) > 0 || err != nil {
 		return messages, err
 	}
-	if err := q.service.stop.Reason(); err != nil {
+	if err := q.service.stop.Reason(); err != nil || q.closedGate() != nil {
 		return nil, err
 	}
 
@@ -143,6 +143,14 @@ func (q *Queue) receive(ctx context.Context, lease call, timeout <-chan time.Tim
 		if err := q.service.check(ctx); err != nil {
 			nudge(q.poller.wake)
 			return nil, q.poller.explain(err)
+		}
+
+		if opened := q.closedGate(); opened != nil {
+			h.set(false)
+			if !q.awaitChannel(ctx, opened, timeout) {
+				return nil, nil
+			}
+			continue
 		}
 
 		h.set(true)

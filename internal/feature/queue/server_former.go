@@ -47,6 +47,12 @@ func (s *server) update(ctx context.Context, r *request) ([]byte, error) {
 		return s.answer(ctx, r) // the state decides, because this may repeat a request that has succeeded
 	}
 
+	// An older client neither sees these settings nor means to remove them.
+	if to := &r.op.Definitions[0]; r.format < queuestate.V6 {
+		to.Flow = old.Flow
+		to.DeadLetterCanceled = old.DeadLetterCanceled && to.DeadLetter != ""
+	}
+
 	leaves := old.DeadLetter != "" && old.DeadLetter != r.op.Definitions[0].DeadLetter
 	if leaves {
 		if err := s.formerTopics(old.Name).Add(ctx, old.DeadLetter); err != nil {

@@ -17,7 +17,7 @@ func TestARecordThatIsNotTakenIsOfferedToAllWithinThreeRounds(t *testing.T) {
 		now := time.Now()
 		var told []int
 		for wait := offerTime; wait > 0 && len(told) <= len(want); now = now.Add(wait) {
-			wait = l.tell(1, idle, nil, now)
+			wait = l.tell(1, idle, func(poll) bool { return true }, now)
 			told = append(told, 1000-len(l.remote))
 		}
 		require.Equal(t, want, told)

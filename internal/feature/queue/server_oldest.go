@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/feature/queue/offsets"
 	"github.com/stelelog/stele/internal/feature/queue/postponed"
 	"github.com/stelelog/stele/internal/feature/queue/queuestate"
 	"github.com/stelelog/stele/raftlog"
@@ -140,13 +141,13 @@ func (s *server) findOldest(ctx context.Context, id queuestate.Token, last oldes
 		inState  oldestInState
 		shelf    shelfView
 		version  shelfVersion
-		canceled []storage.Offset
+		canceled *offsets.Set
 	)
 	err = s.viewQueue(id, func(q *queuestate.Queue, start, end storage.Offset) {
 		inState = oldestOf(q, start, end)
 		shelf = shelfOf(q)
 		version = shelfVersion{q.Shelf, q.OnDisk()}
-		canceled = slices.Clone(q.Tombstones())
+		canceled = q.Tombstones()
 		job = oldestJob{generation: q.Generation, floor: q.Next()}
 	})
 	switch {
@@ -184,9 +185,9 @@ func (s *server) findOldest(ctx context.Context, id queuestate.Token, last oldes
 }
 
 // lowestOnShelf returns the first match of a search that is an unsettled job, or zero.
-func (s *server) lowestOnShelf(ctx context.Context, search postponed.Lowest, shelf shelfView, canceled []storage.Offset) (queuestate.Slot, error) {
+func (s *server) lowestOnShelf(ctx context.Context, search postponed.Lowest, shelf shelfView, canceled *offsets.Set) (queuestate.Slot, error) {
 	for search.From.Offset < search.Below {
-		if _, skip := slices.BinarySearch(canceled, search.From.Offset); skip {
+		if canceled.Has(search.From.Offset) {
 			search.From = queuestate.Slot{Offset: search.From.Offset + 1}
 			continue
 		}
@@ -200,7 +201,7 @@ func (s *server) lowestOnShelf(ctx context.Context, search postponed.Lowest, she
 			return queuestate.Slot{}, err
 		}
 
-		if _, skip := slices.BinarySearch(canceled, at.Offset); !skip && !shelf.obsolete(at) {
+		if !canceled.Has(at.Offset) && !shelf.obsolete(at) {
 			return at, nil
 		}
 		search.From = queuestate.Slot{Due: at.Due + 1, Offset: at.Offset}

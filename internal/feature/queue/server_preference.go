@@ -129,7 +129,7 @@ func passedOver(failed, waiting []storage.NodeID) []storage.NodeID {
 // withheldFrom returns the records of q that a request may not lease. Only workers are withheld any, because
 // ReceiveWithin promises to find the records that are there.
 func (s *server) withheldFrom(r *request, q *queuestate.Queue) []storage.Offset {
-	if r.format < queuestate.V4 {
+	if !r.fromWorkers() {
 		return nil
 	}
 	return s.withheld(q, r.node)[r.node]

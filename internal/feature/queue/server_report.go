@@ -77,7 +77,7 @@ func (s *server) Report(l *status.Leader) {
 				DeadLettered: q.DeadLettered,
 				Paused:       q.Paused,
 				Letters:      s.counts.last(letterKey{q.ID, q.DeadLetter}),
-				Ready:        q.Available(l.End) > 0,
+				Ready:        s.leasable(q, l.End, nil) > 0,
 				Canceled:     q.Canceled,
 				Retries:      retries,
 				Postponed:    q.OnDisk(),

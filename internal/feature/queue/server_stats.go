@@ -21,10 +21,12 @@ type sample struct {
 	totals queuestate.Totals
 	oldest oldestInState
 	onDisk bool // some jobs are postponed, and the store can find the oldest
+	// excuses is the flow of a queue whose jobs may grow old although nothing is wrong, and otherwise nil.
+	excuses *flow
 
 	// Append times in Unix ms, or 0 if unknown:
 	stateStamp int64 // of oldest
-	stamp      int64 // of the oldest job, even a postponed one
+	stamp      int64 // of the oldest job without an excuse, even a postponed one
 
 	release func() // ends the sample's use of the queue's counters
 }
@@ -83,12 +85,18 @@ func (p *sampler) take(s *server, start, end storage.Offset) {
 	next := map[queuestate.Token]sample{}
 	s.view(func(st *queuestate.State) {
 		for _, q := range st.Queues {
+			var excuses *flow
+			if hasExcuses(q) {
+				excuses = s.flows.all()[q.ID]
+			}
+
 			next[q.ID] = sample{
-				key:    labeled.Key{Topic: p.topic, Name: q.Name},
-				counts: q.Counts(end),
-				totals: q.Totals,
-				oldest: oldestOf(q, start, end),
-				onDisk: searchable && q.OnDisk() > 0,
+				excuses: excuses,
+				key:     labeled.Key{Topic: p.topic, Name: q.Name},
+				counts:  q.Counts(end),
+				totals:  q.Totals,
+				oldest:  oldestOf(q, start, end),
+				onDisk:  searchable && q.OnDisk() > 0,
 			}
 		}
 	})
@@ -108,6 +116,9 @@ func (p *sampler) take(s *server, start, end storage.Offset) {
 			// Until the store has first responded, the last sample has the job that has just moved there.
 			q.stamp = earlier(q.stamp, cmp.Or(s.oldest.get(id).stamp, last.stamp))
 			postponing = append(postponing, id)
+		}
+		if q.excuses != nil && q.excuses.oldest.Load() != onDiskOnly {
+			q.stamp = max(q.excuses.oldest.Load(), 0)
 		}
 
 		var finished *status.Finished

@@ -67,7 +67,7 @@ func (c *pinCosts) unpinBelow(st *queuestate.State, keep metastore.Retention) st
 	delivered := ext.NoHold
 	var unfinished []storage.Offset
 	for _, q := range st.Queues {
-		delivered = min(delivered, q.Next())
+		delivered = min(delivered, q.Undelivered(0))
 		unfinished = append(unfinished, q.InLog()...)
 	}
 	slices.Sort(unfinished)

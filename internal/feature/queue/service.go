@@ -20,7 +20,9 @@ import (
 	"github.com/stelelog/stele/internal/feature/store/stores"
 	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/internal/invalid"
+	"github.com/stelelog/stele/internal/node/membudget"
 	"github.com/stelelog/stele/internal/once"
+	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
@@ -45,6 +47,7 @@ type Service struct {
 	leads   func(ext.Partition) bool
 	handler *hostcall.Site
 	cache   cache
+	indexes indexMemory
 	loads   loads
 	returns job.Returns
 	stores  atomic.Pointer[stores.Service] // nil before UseStores
@@ -68,15 +71,15 @@ type Stats struct {
 }
 
 // NewService starts serving queues. Every node of a cluster must call it once.
-// cacheBytes bounds the decoded records that the node keeps for delivery.
-func NewService(topics *topic.Manager, cacheBytes int) *Service {
+func NewService(topics *topic.Manager, memory membudget.Limits) *Service {
 	host := topics.Internals()
 	s := &Service{
-		topics: topics,
-		host:   host,
-		env:    host.Env(),
-		stop:   host.Stop(),
-		cache:  cache{limit: cacheBytes, servers: map[*server]map[cursor]*cached{}},
+		topics:  topics,
+		host:    host,
+		env:     host.Env(),
+		stop:    host.Stop(),
+		cache:   cache{limit: memory.QueueCache, servers: map[*server]map[cursor]*cached{}},
+		indexes: indexMemory{limit: memory.QueueIndexes},
 	}
 	s.loads.finished.Deleted = func(name string) bool { return ext.TopicDeleted(s.env.Meta, name) }
 	s.leads = func(p ext.Partition) bool {
@@ -133,7 +136,7 @@ func (s *Service) create(ctx context.Context, topicName string, settings queuest
 	if t.HasGaps() && !found.Restored { // a queue's hold keeps gaps out of its unfinished records
 		return nil, invalid.Field("topic", topicName, "a topic that has never been compacted")
 	}
-	if err := s.admit(ctx, settings); err != nil {
+	if err := s.admit(ctx, home(t), settings); err != nil {
 		return nil, err
 	}
 
@@ -157,21 +160,32 @@ func (s *Service) create(ctx context.Context, topicName string, settings queuest
 }
 
 // admit checks what settings need from the cluster.
-func (s *Service) admit(ctx context.Context, settings queuestate.Settings) error {
-	err := s.check(ctx)
-	if err != nil || settings.DeadLetter == "" {
+func (s *Service) admit(ctx context.Context, home ext.Partition, settings queuestate.Settings) error {
+	if err := s.check(ctx); err != nil {
+		return err
+	}
+	if err := s.admitFlow(ctx, home, settings); err != nil || settings.DeadLetter == "" {
 		return err
 	}
 
 	if err := s.env.Meta.Barrier(ctx); err != nil { // the topic may just have been changed
 		return err
 	}
-	_, err = s.deadLetterTarget(ctx, settings.DeadLetter)
+	_, err := s.deadLetterTarget(ctx, settings.DeadLetter)
 	return err
 }
 
 // usualFormat is the format of the requests and commands that need no later one.
 const usualFormat = queuestate.V2
+
+// requestFormat returns the format of a request that sends or asks for settings: V6 if all members have it, and otherwise
+// an older one.
+func (s *Service) requestFormat(older queuestate.Format) queuestate.Format {
+	if s.env.Meta.ClusterVersion() >= since.FlowControl {
+		return queuestate.V6
+	}
+	return older
+}
 
 // Open returns an existing queue, or ErrNotFound.
 func (s *Service) Open(ctx context.Context, topicName, name string) (q *Queue, err error) {
@@ -314,6 +328,9 @@ func (s *Service) tryChange(ctx context.Context, to ext.Partition, op queuestate
 func (s *Service) withTicket(to ext.Partition, op queuestate.Op) func(once.Ticket) ext.Request {
 	return func(ticket once.Ticket) ext.Request {
 		op.Ticket = ticket
+		if op.Kind == queuestate.Create || op.Kind == queuestate.Update {
+			return newRequest(s.requestFormat(usualFormat), to, arguments{}, op)
+		}
 		return newRequest(usualFormat, to, arguments{}, op)
 	}
 }

@@ -38,18 +38,18 @@ func (h *holder) set(holds bool) {
 
 // awaitResume waits while the node is stopping. It returns false once timeout has a value.
 func (q *Queue) awaitResume(ctx context.Context, timeout <-chan time.Time) bool {
-	env := &q.service.env
 	resumed := q.service.stop.Resumed()
-	if q.service.stop.Reason() == nil {
-		return true
-	}
+	return q.service.stop.Reason() == nil || q.awaitChannel(ctx, resumed, timeout)
+}
 
+// awaitChannel waits until a channel is closed, ctx ends or the node closes. It returns false once timeout has a value.
+func (q *Queue) awaitChannel(ctx context.Context, closed <-chan struct{}, timeout <-chan time.Time) bool {
 	select {
 	case <-timeout:
 		return false
-	case <-resumed:
+	case <-closed:
 	case <-ctx.Done():
-	case <-env.Life.Done():
+	case <-q.service.env.Life.Done():
 	}
 	return true
 }

@@ -114,6 +114,10 @@ var sections = []struct {
 	{heading: "Queues and dead letters", kinds: []*Kind{
 		JobsWaiting,
 		JobsFailing,
+		QueueSettingsAwaited,
+		TenantPaused,
+		BacklogTooLarge,
+		QueueHasPartitions,
 		DeadLettersWaiting,
 		DeadLettersBlocked,
 	}},

@@ -32,4 +32,6 @@ type Finished struct {
 	Acked, DeadLettered, Discarded, Removed atomic.Uint64
 	// LettersRemoved counts the dead letters that were removed from their topic while they waited.
 	LettersRemoved atomic.Uint64
+	// InvalidPriorities counts the jobs whose priority was not a number from 1 to 5, when the node read them.
+	InvalidPriorities atomic.Uint64
 }

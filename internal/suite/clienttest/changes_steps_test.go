@@ -178,6 +178,16 @@ func (w *trial) createQueue() {
 	must(w.Current().CreateQueue(w.Ctx, w.name, w.name, stele.QueueConfig{}))
 }
 
+func (w *trial) queueTenantsJob() {
+	must(w.Current().CreateQueue(w.Ctx, w.name, w.name, stele.QueueConfig{TenantHeader: "tenant"}))
+	w.write()
+}
+
+func (w *trial) pauseTenant() { w.NoError(w.queue(w.Current()).PauseTenant(w.Ctx, "")) }
+func (w *trial) tenantPaused() bool {
+	return must(w.queue(w.Current()).Tenants(w.Ctx, "")).List[0].Paused
+}
+
 func (w *trial) leaseJob() {
 	w.Create(w.key, w.topic)
 	q := must(w.Current().CreateQueue(w.Ctx, w.name, w.name, stele.QueueConfig{DeadLetter: w.key}))

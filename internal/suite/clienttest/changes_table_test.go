@@ -523,6 +523,35 @@ func queueChanges() []change {
 			traits: revised,
 		},
 		{
+			name:   "Queue.PauseTenant",
+			setup:  (*trial).queueTenantsJob,
+			do:     func(w *trial, ctx context.Context, n *stele.Node) error { return w.queue(n).PauseTenant(ctx, "") },
+			done:   (*trial).tenantPaused,
+			undo:   func(w *trial) { w.NoError(w.queue(w.Current()).ResumeTenant(w.Ctx, "")) },
+			traits: revised,
+		},
+		{
+			name: "Queue.ResumeTenant",
+			setup: func(w *trial) {
+				w.queueTenantsJob()
+				w.pauseTenant()
+			},
+			do:     func(w *trial, ctx context.Context, n *stele.Node) error { return w.queue(n).ResumeTenant(ctx, "") },
+			done:   func(w *trial) bool { return !w.tenantPaused() },
+			undo:   (*trial).pauseTenant,
+			traits: revised,
+		},
+		{
+			name:  "Queue.CancelTenant",
+			setup: (*trial).queueTenantsJob,
+			do: func(w *trial, ctx context.Context, n *stele.Node) error {
+				_, err := w.queue(n).CancelTenant(ctx, "")
+				return err
+			},
+			done: (*trial).settled,
+			undo: (*trial).replay,
+		},
+		{
 			name: "Queue.RetryNow",
 			setup: func(w *trial) {
 				w.leaseJob()

@@ -20,7 +20,7 @@ var topicLayers = [][]string{
 	slices.Concat(
 		under(engine, "wire", "ext", "local", "admit", "overload", "send", "clustertime", "trace", "lineage", "era", "setting"),
 		under("topic", "record", "auth"),
-		under(feature, "store/storeerr", "schedule/recurring", "queue/settingrecord"),
+		under(feature, "store/storeerr", "schedule/recurring", "queue/settingrecord", "queue/offsets"),
 	),
 	under(engine, "machine/compact", "machine/copystate", "machine/hold", "machine/messageid"),
 	under(engine, "batch"),
@@ -35,7 +35,7 @@ var topicLayers = [][]string{
 	under(feature, "store", "kv", "lease", "schedule", "queue/postponed"),
 	under(feature, "store/statehost"),
 	under("topic", "queue", "group"),
-	under(feature, "group", "scan", "ingress", "fanout"),
+	under(feature, "group", "scan", "ingress", "fanout", "queue/lanes"),
 	under(feature, "queue", "txn"),
 }
 

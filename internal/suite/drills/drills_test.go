@@ -66,6 +66,7 @@ var drills = slices.Concat(
 	letterDrills,
 	delayDrills,
 	handlerDrills,
+	tenantDrills,
 	droppedDrills,
 	applicationDrills,
 	identityDrills,

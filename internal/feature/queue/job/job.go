@@ -35,6 +35,8 @@ type Terms struct {
 	Timing  Timing    // zero if the leader sent none
 	Asked   time.Time // monotonic; when the request for the lease was sent
 	Caution queuestate.Caution
+	// Exclusive says that the end of this job can let another start.
+	Exclusive bool
 
 	// These let a store mark the job as handled; see ident.Delivery.
 	Source  *ident.Source

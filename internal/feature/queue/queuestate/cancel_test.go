@@ -1,9 +1,7 @@
 package queuestate
 
 import (
-	"fmt"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"testing"
 
@@ -63,7 +61,7 @@ func TestACanceledRecordIsNeverDelivered(t *testing.T) {
 				p.do(Op{Kind: Resume, Queue: q.ID, Shelf: q.Shelf.ID, Tasks: store})
 			case 4:
 				at := Slot{due[o], o}
-				if done[o] && !q.hasTombstone(o) {
+				if done[o] && !q.HasTombstone(o) {
 					at.Due = 0 // the leader does not find it on disk
 				}
 				r := p.cancel(q, at)
@@ -129,13 +127,5 @@ func canceledSample(t testing.TB) (state, command []byte) {
 }
 
 func TestGoldenCanceled(t *testing.T) {
-	const path = "testdata/canceled-v3.golden"
-	state, command := canceledSample(t)
-	got := fmt.Sprintf("state %x\ncommand %x\n", state, command)
-	if *rewrite {
-		require.NoError(t, os.WriteFile(path, []byte(got), 0o644))
-	}
-	want, err := os.ReadFile(path)
-	require.NoError(t, err)
-	require.Equal(t, string(want), got)
+	requireGolden(t, "testdata/canceled-v3.golden", canceledSample)
 }

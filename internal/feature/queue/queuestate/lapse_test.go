@@ -1,8 +1,6 @@
 package queuestate
 
 import (
-	"fmt"
-	"os"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -81,15 +79,4 @@ func excusedSample(t testing.TB) (state, command []byte) {
 	return l.Append(nil), l.command.Encode()
 }
 
-func TestGoldenExcused(t *testing.T) {
-	const path = "testdata/excused-v5.golden"
-	state, command := excusedSample(t)
-	got := fmt.Sprintf("state %x\ncommand %x\n", state, command)
-	if *rewrite {
-		require.NoError(t, os.WriteFile(path, []byte(got), 0o644))
-	}
-
-	want, err := os.ReadFile(path)
-	require.NoError(t, err)
-	require.Equal(t, string(want), got)
-}
+func TestGoldenExcused(t *testing.T) { requireGolden(t, "testdata/excused-v5.golden", excusedSample) }

@@ -3,7 +3,6 @@ package queuestate
 import (
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"testing"
 
@@ -95,17 +94,7 @@ func parkedSample(t testing.TB) (state, command []byte) {
 	return p.Append(nil), p.command.Encode()
 }
 
-func TestGoldenParked(t *testing.T) {
-	const path = "testdata/parked-v2.golden"
-	state, command := parkedSample(t)
-	got := fmt.Sprintf("state %x\ncommand %x\n", state, command)
-	if *rewrite {
-		require.NoError(t, os.WriteFile(path, []byte(got), 0o644))
-	}
-	want, err := os.ReadFile(path)
-	require.NoError(t, err)
-	require.Equal(t, string(want), got)
-}
+func TestGoldenParked(t *testing.T) { requireGolden(t, "testdata/parked-v2.golden", parkedSample) }
 
 // The store has a task that the shelf does not count, as after a write that the leader took for failed.
 func TestReplayKeepsATaskBehindAnUncountedOne(t *testing.T) {

@@ -40,8 +40,8 @@ func (q *Queue) isRecalled(at Slot) bool {
 	return found
 }
 
-// stored reports whether the task that a leader has found on a shelf is still the current copy of its record.
-func (q *Queue) stored(shelf uint64, at Slot) bool {
+// Stored reports whether the task that a leader has found on a shelf is still the current copy of its record.
+func (q *Queue) Stored(shelf uint64, at Slot) bool {
 	return shelf == q.Shelf.ID && at.Compare(q.Shelf.Cursor) > 0 && !q.isRecalled(at)
 }
 
@@ -101,7 +101,7 @@ func (s *step) tasksToRecall(q *Queue, op *Op) (recall []Task, _ error) {
 			continue
 		}
 
-		i := slices.IndexFunc(op.Tasks, func(t Task) bool { return t.Offset == item.Offset && q.stored(op.Shelf, t.Slot) })
+		i := slices.IndexFunc(op.Tasks, func(t Task) bool { return t.Offset == item.Offset && q.Stored(op.Shelf, t.Slot) })
 		if i < 0 {
 			return nil, ErrMoving // since the leader looked for it
 		}

@@ -3,7 +3,6 @@ package queuestate
 import (
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"testing"
 
@@ -138,14 +137,4 @@ func retriedSample(t testing.TB) (state, command []byte) {
 	return p.Append(nil), p.command.Encode()
 }
 
-func TestGoldenRetried(t *testing.T) {
-	const path = "testdata/retried-v4.golden"
-	state, command := retriedSample(t)
-	got := fmt.Sprintf("state %x\ncommand %x\n", state, command)
-	if *rewrite {
-		require.NoError(t, os.WriteFile(path, []byte(got), 0o644))
-	}
-	want, err := os.ReadFile(path)
-	require.NoError(t, err)
-	require.Equal(t, string(want), got)
-}
+func TestGoldenRetried(t *testing.T) { requireGolden(t, "testdata/retried-v4.golden", retriedSample) }

@@ -1,8 +1,6 @@
 package queuestate
 
 import (
-	"fmt"
-	"os"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -30,14 +28,4 @@ func ticketSample(t testing.TB) (state, command []byte) {
 	return p.Append(nil), p.command.Encode()
 }
 
-func TestGoldenTickets(t *testing.T) {
-	const path = "testdata/tickets.golden"
-	state, command := ticketSample(t)
-	got := fmt.Sprintf("state %x\ncommand %x\n", state, command)
-	if *rewrite {
-		require.NoError(t, os.WriteFile(path, []byte(got), 0o644))
-	}
-	want, err := os.ReadFile(path)
-	require.NoError(t, err)
-	require.Equal(t, string(want), got)
-}
+func TestGoldenTickets(t *testing.T) { requireGolden(t, "testdata/tickets.golden", ticketSample) }
