@@ -18,8 +18,8 @@ import (
 	"github.com/stelelog/stele/internal/testkit/longtest"
 )
 
-// backlog starts nodes on loopback TCP and real files, with a queue of n records.
-func backlog(t testing.TB, nodes, partitions, n, size int) *fixture {
+// onLoopback starts nodes on loopback TCP and real files.
+func onLoopback(t testing.TB, nodes int, memoryBytes int64) []*stele.Node {
 	var peers []stele.Peer
 	var listeners []net.Listener
 	for i := range nodes {
@@ -30,7 +30,7 @@ func backlog(t testing.TB, nodes, partitions, n, size int) *fixture {
 	var all []*stele.Node
 	for i, peer := range peers {
 		node, err := stele.Open(t.Context(), stele.Config{
-			Name: peer.Name, Dir: t.TempDir(), Listener: listeners[i], InitialMembers: peers, MemoryBytes: membudget.Min, DiskReserve: 1 << 20,
+			Name: peer.Name, Dir: t.TempDir(), Listener: listeners[i], InitialMembers: peers, MemoryBytes: memoryBytes, DiskReserve: 1 << 20,
 		})
 		require.NoError(t, err)
 		t.Cleanup(node.Abort)
@@ -39,7 +39,12 @@ func backlog(t testing.TB, nodes, partitions, n, size int) *fixture {
 	for _, node := range all {
 		require.NoError(t, node.WaitReady(t.Context()))
 	}
-	f := newFixture(t, all[0], stele.TopicConfig{Partitions: uint32(partitions)}, stele.QueueConfig{})
+	return all
+}
+
+// backlog returns a queue of n records on nodes of onLoopback.
+func backlog(t testing.TB, nodes, partitions, n, size int) *fixture {
+	f := newFixture(t, onLoopback(t, nodes, membudget.Min)[0], stele.TopicConfig{Partitions: uint32(partitions)}, stele.QueueConfig{})
 	p, err := f.node.NewProducer(stele.ProducerConfig{})
 	require.NoError(t, err)
 	records := slices.Repeat([]stele.Record{{Value: make([]byte, size)}}, 1000)
