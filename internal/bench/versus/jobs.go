@@ -21,13 +21,15 @@ type JobKeeper interface {
 type jobQueue interface {
 	// commit sets a row to a value and adds a job with that value. It returns when a quorum has synced both.
 	commit(ctx context.Context, caller, row int, value []byte) error
+	// decide is like commit, but first reads the row and the two after it. The transaction depends on all three.
+	decide(ctx context.Context, caller, row int, value []byte) error
 	// fill adds n empty jobs.
 	fill(ctx context.Context, n int) error
 	// work starts workers that pass each job to handle and then complete it. They end with the subject.
 	work(ctx context.Context, handle func(value []byte)) error
 	// pending returns the number of jobs whose completion is not stored.
 	pending(ctx context.Context) (int64, error)
-	describe() (api, note string)
+	describe(mode string) (api, note string)
 }
 
 const (
@@ -56,7 +58,7 @@ func (r *run) openJobs(ctx context.Context) (jobQueue, error) {
 	}
 
 	var note string
-	r.API, note = q.describe()
+	r.API, note = q.describe(r.Mode)
 	r.Note += result.ModeNote + note
 	return q, nil
 }
@@ -96,6 +98,17 @@ func (r *run) commitJobs(ctx context.Context) error {
 	}
 	r.setLatency(latency.Load()) // now includes the jobs that were still under way
 	return l.err()
+}
+
+// decideJobs measures transactions that read three rows, update one and add a job. No worker runs.
+func (r *run) decideJobs(ctx context.Context) error {
+	q, err := r.openJobs(ctx)
+	if err != nil {
+		return err
+	}
+	return r.blocking(ctx, r.API, func(caller, i int, value []byte) error {
+		return q.decide(ctx, caller, caller*rowsPerCaller+i%(rowsPerCaller-2), value)
+	})
 }
 
 // workBacklog measures the time from the start of the workers until a backlog of empty jobs is completed.

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/bench/versus/result"
@@ -15,7 +16,7 @@ import (
 type steleJobs struct {
 	*steleSubject
 	topic   string
-	stores  []*kv.Store // by node
+	stores  []*kv.Store // by node, or that of the client
 	queue   *stele.Queue
 	workers queue.WorkConfig // of each node
 }
@@ -23,7 +24,7 @@ type steleJobs struct {
 func (s *steleSubject) OpenJobs(ctx context.Context, cell result.Cell, _ int) (jobQueue, error) {
 	j := &steleJobs{
 		steleSubject: s,
-		topic:        fmt.Sprint("jobs-", len(s.services)),
+		topic:        fmt.Sprint("jobs-", cell.Mode, "-", cell.Inflight, "-", len(s.services)),
 		workers:      queue.WorkConfig{Workers: workersFor(cell) / len(s.nodes), Prefetch: s.prefetch},
 	}
 
@@ -31,7 +32,7 @@ func (s *steleSubject) OpenJobs(ctx context.Context, cell result.Cell, _ int) (j
 	if err != nil {
 		return nil, err
 	}
-	for _, node := range s.nodes {
+	for _, node := range slices.Compact(slices.Clone(s.callers)) {
 		store, err := kv.Open(ctx, node, "rows", kv.Config{})
 		if err != nil {
 			return nil, err
@@ -43,16 +44,31 @@ func (s *steleSubject) OpenJobs(ctx context.Context, cell result.Cell, _ int) (j
 	return j, err
 }
 
-func (j *steleJobs) describe() (api, note string) {
+func (j *steleJobs) describe(mode string) (api, note string) {
+	if mode == "decide" {
+		return "Transact", "one Transact with a GetMany, a Put and a Produce, which waits for the job's arrival"
+	}
 	return "Commit", fmt.Sprintf("one Commit of a Put and a Produce, which waits for the job's arrival, with callers on all nodes; "+
 		"each node has %d queue workers and a Prefetch of %d", j.workers.Workers, j.workers.Prefetch)
 }
 
 func (j *steleJobs) commit(ctx context.Context, caller, row int, value []byte) error {
 	store := j.stores[caller%len(j.stores)]
-	_, err := store.Commit(ctx, kv.Put(fmt.Sprint("row/", row), value), kv.Produce(j.topic, stele.Record{Value: value}))
+	_, err := store.Commit(ctx, kv.Put(rowKey(row), value), kv.Produce(j.topic, stele.Record{Value: value}))
 	return err
 }
+
+func (j *steleJobs) decide(ctx context.Context, caller, row int, value []byte) error {
+	_, err := j.stores[caller%len(j.stores)].Transact(ctx, func(ctx context.Context, tx *kv.Tx) error {
+		if _, err := tx.GetMany(ctx, rowKey(row), rowKey(row+1), rowKey(row+2)); err != nil {
+			return err
+		}
+		return tx.Add(kv.Put(rowKey(row), value), kv.Produce(j.topic, stele.Record{Value: value}))
+	})
+	return err
+}
+
+func rowKey(row int) string { return fmt.Sprint("row/", row) }
 
 func (j *steleJobs) fill(ctx context.Context, n int) error {
 	_, err := j.producers[0].Produce(ctx, j.topic, make([]stele.Record, n)...)

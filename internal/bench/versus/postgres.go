@@ -24,8 +24,12 @@ type postgres struct {
 	dir     string
 	owner   *syscall.SysProcAttr // of the processes
 	servers []*exec.Cmd
-	url     string // of the primary
+	url     string  // of the primary
+	links   network // not embedded, because PostgreSQL is not encrypted
 }
+
+// SetDelay delays the primary's links, to its standbys and to its clients.
+func (p *postgres) SetDelay(oneWay time.Duration) { p.links.SetDelay(oneWay) }
 
 // start creates the cluster, and returns when all standbys take part in its commits.
 func (p *postgres) start(ctx context.Context, dir string, nodes int) error {
@@ -39,7 +43,11 @@ func (p *postgres) start(ctx context.Context, dir string, nodes int) error {
 	if err != nil {
 		return err
 	}
-	p.url = "postgres://versus@" + addrs[0] + "/postgres?sslmode=disable"
+	primary, err := p.links.expose(addrs[:1])
+	if err != nil {
+		return err
+	}
+	p.url = "postgres://versus@" + primary[0] + "/postgres?sslmode=disable"
 
 	p.dir = filepath.Join(dir, "postgres")
 	if p.owner, err = unprivilegedDir(p.dir); err != nil {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/riverqueue/river"
 	"github.com/riverqueue/river/riverdriver/riverpgxv5"
@@ -17,8 +18,12 @@ import (
 	"github.com/stelelog/stele/internal/bench/versus/result"
 )
 
-// riverConnections is the size of the pool of the callers, and of that of the workers.
-const riverConnections = 16
+const (
+	// riverConnections is the size of the pool of the callers, and of that of the workers.
+	riverConnections = 16
+	// distantConnections replaces it for the callers on a link with a delay, where a connection mostly waits.
+	distantConnections = 48
+)
 
 // riverSubject is River on PostgreSQL. It has one queue, whatever the partitions.
 type riverSubject struct {
@@ -45,7 +50,7 @@ func riverTuningFor(cell result.Cell) riverTuning {
 		t.cooldown = 20 * time.Millisecond
 		t.pollOnly = true
 		t.workers = river.QueueNumWorkersMax
-	case cell.Inflight > 1: // rare fetches leave the processors to the commits
+	case cell.Inflight > 1, cell.Mode == "decide": // rare fetches leave the processors to the commits
 		t.cooldown = 250 * time.Millisecond
 		t.pollOnly = true
 		t.workers = backlogWorkers // each fetch takes at most that many
@@ -72,11 +77,14 @@ func (s *riverSubject) Start(ctx context.Context, dir string, nodes, _ int, dura
 		return err
 	}
 
-	url := fmt.Sprint(s.url, "&pool_max_conns=", riverConnections)
-	if s.callers, err = pgxpool.New(ctx, url); err != nil {
+	callers := riverConnections
+	if s.links.delay > 0 {
+		callers = distantConnections
+	}
+	if s.callers, err = pgxpool.New(ctx, fmt.Sprint(s.url, "&pool_max_conns=", callers)); err != nil {
 		return err
 	}
-	if s.workers, err = pgxpool.New(ctx, url); err != nil {
+	if s.workers, err = pgxpool.New(ctx, fmt.Sprint(s.url, "&pool_max_conns=", riverConnections)); err != nil {
 		return err
 	}
 
@@ -87,8 +95,11 @@ func (s *riverSubject) Start(ctx context.Context, dir string, nodes, _ int, dura
 	return err
 }
 
+// CallFromClient changes nothing, because PostgreSQL has only clients.
+func (s *riverSubject) CallFromClient() {}
+
 func (s *riverSubject) Produce(context.Context, int, []byte) error {
-	return fmt.Errorf("only the modes commit and backlog: %w", errors.ErrUnsupported)
+	return fmt.Errorf("only the modes commit, decide and backlog: %w", errors.ErrUnsupported)
 }
 
 func (s *riverSubject) Close() error {
@@ -99,6 +110,7 @@ func (s *riverSubject) Close() error {
 		}
 	}
 	s.killProcesses()
+	s.links.closeRelays()
 	return err
 }
 
@@ -143,9 +155,13 @@ func (s *riverSubject) OpenJobs(ctx context.Context, cell result.Cell, rows int)
 	return s, err
 }
 
-func (s *riverSubject) describe() (api, note string) {
+func (s *riverSubject) describe(mode string) (api, note string) {
+	connections := s.callers.Config().MaxConns
+	if mode == "decide" {
+		return "InsertTx", fmt.Sprintf("BEGIN with SELECT FOR UPDATE, then InsertTx, then UPDATE with COMMIT, on %d connections", connections)
+	}
 	return "InsertTx", fmt.Sprintf("an UPDATE and InsertTx in one transaction, on %d connections; %d workers, a FetchCooldown of %v, PollOnly %t",
-		riverConnections, s.tuning.workers, s.tuning.cooldown, s.tuning.pollOnly)
+		connections, s.tuning.workers, s.tuning.cooldown, s.tuning.pollOnly)
 }
 
 func (s *riverSubject) commit(ctx context.Context, _, row int, value []byte) error {
@@ -156,6 +172,49 @@ func (s *riverSubject) commit(ctx context.Context, _, row int, value []byte) err
 		}
 		return err
 	})
+}
+
+// decide pipelines all that it can. InsertTx waits for its result, so that leaves three requests.
+func (s *riverSubject) decide(ctx context.Context, _, row int, value []byte) error {
+	conn, err := s.callers.Acquire(ctx)
+	if err != nil {
+		return err
+	}
+	defer conn.Release() // after an error, the pool closes a connection that is still in its transaction
+
+	var first, last pgx.Batch
+	first.Queue("BEGIN")
+	first.Queue("SELECT value FROM rows WHERE id BETWEEN $1 AND $2 FOR UPDATE", row, row+2)
+	last.Queue("UPDATE rows SET value = $1 WHERE id = $2", value, row)
+	last.Queue("COMMIT")
+
+	if err := conn.SendBatch(ctx, &first).Close(); err != nil {
+		return err
+	}
+	if _, err := s.client.InsertTx(ctx, begunTx{conn: conn}, riverJob{value}, nil); err != nil {
+		return err
+	}
+	return conn.SendBatch(ctx, &last).Close()
+}
+
+// A begunTx is a transaction that a batch has begun. It has only the methods that InsertTx calls.
+type begunTx struct {
+	pgx.Tx
+	conn *pgxpool.Conn
+}
+
+func (tx begunTx) Conn() *pgx.Conn { return tx.conn.Conn() }
+
+func (tx begunTx) Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error) {
+	return tx.conn.Exec(ctx, sql, args...)
+}
+
+func (tx begunTx) Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error) {
+	return tx.conn.Query(ctx, sql, args...)
+}
+
+func (tx begunTx) QueryRow(ctx context.Context, sql string, args ...any) pgx.Row {
+	return tx.conn.QueryRow(ctx, sql, args...)
 }
 
 func (s *riverSubject) fill(ctx context.Context, n int) error {

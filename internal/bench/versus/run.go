@@ -22,6 +22,7 @@ var modes = map[string]func(*run, context.Context) error{
 	"transact":      (*run).transact,
 	"transact-work": (*run).transactAndWork,
 	"commit":        (*run).commitJobs,
+	"decide":        (*run).decideJobs,
 	"backlog":       (*run).workBacklog,
 	"keys":          (*run).keys,
 	"rebuild":       (*run).rebuild,
@@ -50,7 +51,7 @@ var modes = map[string]func(*run, context.Context) error{
 }
 
 // clientModes lists the modes that accept -client.
-var clientModes = []string{"produce", "group", "queue", "put", "cas", "get", "watch", "tail", "seek"}
+var clientModes = []string{"produce", "group", "queue", "put", "cas", "get", "watch", "tail", "seek", "decide"}
 
 // A run measures one cell and fills in its result.
 type run struct {

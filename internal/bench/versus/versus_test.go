@@ -93,7 +93,7 @@ func TestModesThatChangeTheCluster(t *testing.T) {
 func TestSubjects(t *testing.T) {
 	t.Parallel()
 	for subject, sequence := range map[string]string{
-		"stele":          "group queue consume coldread tail seek produce keyed flood dedup propose put cas get watch grow transact-work commit backlog keys snapshot live idle failover",
+		"stele":          "group queue consume coldread tail seek produce keyed flood dedup propose put cas get watch grow transact-work commit decide backlog keys snapshot live idle failover",
 		"nats-tcp":       "group queue consume tail seek produce live put cas transact transact-work",
 		"dragonboat-tcp": "produce",
 		"hraft-tcp":      "consume produce propose",
@@ -147,7 +147,7 @@ func TestRiver(t *testing.T) {
 	}, dir)
 	defer func() { require.NoError(t, r.stop()) }()
 
-	for _, r.Mode = range []string{"commit", "backlog"} {
+	for _, r.Mode = range []string{"commit", "backlog", "decide"} {
 		r.Ops = 0
 		err := r.measure(t.Context())
 		if errors.Is(err, errors.ErrUnsupported) {

@@ -70,6 +70,7 @@ func markdown(all []*workload) string {
 		rateTable("Writes to two topics with a queue and a group: jobs per second, and the time until they start",
 			inModes(all, "transact-work"), p50, p99, cpu),
 		rateTable("A row and a job in one commit: jobs per second, and the time until they start", inModes(all, "commit"), p50, p99, cpu),
+		rateTable("Three reads, a row and a job in one transaction, calls per second", inModes(all, "decide"), p50, p99, cpu),
 		rateTable("A backlog of empty jobs, completed per second", inModes(all, "backlog"), cpu),
 		subjectTable("Independent arrivals", arrivals, column{"Calls/s", result.Rate}, p50, p99, cpu),
 		rateTable("Produce, records per second", onDisk(pipelined, false), p50, p99, cpu, written),

@@ -143,7 +143,7 @@ func (w *workload) modeTerms() []string {
 		}
 	case "propose", "put", "cas", "grow":
 		terms = []string{w.Mode, size, count(w.Inflight, "writer")}
-	case "transact", "transact-work", "commit":
+	case "transact", "transact-work", "commit", "decide":
 		terms = []string{size, partitions, count(w.Inflight, "caller")}
 	case "backlog":
 		terms = []string{count(int(w.LoadBytes)/w.ValueSize, "job"), partitions}
