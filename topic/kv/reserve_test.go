@@ -50,7 +50,7 @@ func TestDeletionsOnAFullDiskLeaveEnoughForAStart(t *testing.T) {
 		{16, 1024, 90_000},
 	} {
 		t.Run(fmt.Sprint(tc.reserveMiB, " MiB"), func(t *testing.T) {
-			if tc.keys > 20_000 {
+			if tc.keys > 10_000 {
 				longtest.Skip(t)
 			}
 

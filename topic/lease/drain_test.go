@@ -11,6 +11,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/topic/lease"
 	"github.com/stelelog/stele/topic/queue"
 	"github.com/stelelog/stele/topic/service"
@@ -82,6 +83,7 @@ func (e endless) handle(ctx context.Context) error {
 }
 
 func TestOnlyALostLeaseEndsADrain(t *testing.T) {
+	longtest.SkipSlow(t)
 	const ttl = 2 * time.Second
 	for call, drain := range drainers {
 		for name, c := range map[string]struct{ stops, loses bool }{

@@ -13,6 +13,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/feature/schedule/recurring"
 	"github.com/stelelog/stele/internal/testkit/feature"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/schedule"
 )
@@ -136,6 +137,7 @@ func TestAnItemBesideTheJobsDoesNotCatchUp(t *testing.T) {
 }
 
 func TestAReplacedRuleCatchesUpOnOneOccurrence(t *testing.T) {
+	longtest.SkipSlow(t)
 	for name, pause := range map[string]func(*feature.Fixture){
 		"the service starts with the node": func(f *feature.Fixture) { restartLater(f, day+time.Hour) },
 		"the scheduler has caught up first": func(f *feature.Fixture) {
