@@ -146,24 +146,13 @@ func (c *bankCluster) replaceDisk(i int) {
 	require.NoError(c.t, os.RemoveAll(filepath.Join(c.dir, c.peers[i].Name)))
 
 	c.open(i)
-	c.awaitCall(i, "InSync", nil)
+	c.awaitCall(i, "BankNode.InSync", nil)
 }
 
 func (c *bankCluster) read(i int) *bank.Books {
 	books := new(bank.Books)
-	c.awaitCall(i, "Read", books)
+	c.awaitCall(i, "BankNode.Read", books)
 	return books
-}
-
-// awaitCall repeats a call until it succeeds.
-func (c *bankCluster) awaitCall(i int, method string, result any) {
-	for began := time.Now(); ; time.Sleep(200 * time.Millisecond) {
-		err := c.finish(c.nodes[i].Go("BankNode."+method, true, result, nil))
-		if err == nil {
-			return
-		}
-		require.Less(c.t, time.Since(began), patience, "%s on node %d: %v", method, i, err)
-	}
 }
 
 // checkRedeliveries checks that each kill after a commit has happened, and has made its record come again.

@@ -7,8 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"log"
-	"log/slog"
-	"net"
 	"os"
 	"path/filepath"
 	"sync/atomic"
@@ -42,25 +40,9 @@ type BankNode struct {
 }
 
 // Open starts the node and its handlers.
-func (n *BankNode) Open(flaw bank.Flaw, _ *bool) error {
+func (n *BankNode) Open(flaw bank.Flaw, _ *bool) (err error) {
 	ctx := context.Background()
-	name := n.Peers[n.Index].Name
-	listener, err := net.FileListener(os.NewFile(3, "listener"))
-	must(err)
-
-	// With small segments the store's log is trimmed, so an empty disk needs a snapshot.
-	n.node, err = stele.Open(ctx, stele.Config{
-		Name:           name,
-		Dir:            filepath.Join(n.Dir, name),
-		InitialMembers: n.Peers,
-		Listener:       listener,
-		LogHandler:     slog.NewTextHandler(os.Stderr, nil),
-		SegmentBytes:   8 * snapshotBytes,
-		JournalBytes:   4 << 20,
-		DiskReserve:    4 << 20,
-	})
-	must(err)
-	must(n.node.WaitReady(ctx))
+	n.node = n.openMember()
 
 	for _, topic := range []string{bank.Events, bank.Jobs, bank.Timers} {
 		persist(func() (stele.Topic, error) {
@@ -133,19 +115,7 @@ func (n *BankNode) Transfer(call TransferCall, result *TransferResult) error {
 
 // InSync fails unless the node has a complete replica of each of the bank's partitions.
 func (n *BankNode) InSync(_ bool, _ *bool) error {
-	replicas := map[string]int{}
-	for _, p := range n.node.Status().Partitions {
-		if p.Readable && !p.Target {
-			replicas[p.Topic]++
-		}
-	}
-	if replicas[bank.Events]+replicas[bank.Jobs]+replicas[bank.Timers] < 3*bankPartitions || replicas[bank.StoreTopic] < 2 {
-		return fmt.Errorf("the node has these replicas: %v", replicas)
-	}
-
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
-	defer cancel()
-	return n.node.WaitInSync(ctx)
+	return checkInSync(n.node, map[string]int{bank.Events: bankPartitions, bank.Jobs: bankPartitions, bank.Timers: bankPartitions, bank.StoreTopic: 2})
 }
 
 // Read returns the books, once the bank is idle.

@@ -130,6 +130,17 @@ func (c *cluster) finish(call *rpc.Call) error {
 	return call.Error
 }
 
+// awaitCall repeats a call until it succeeds.
+func (c *cluster) awaitCall(i int, method string, result any) {
+	for began := time.Now(); ; time.Sleep(200 * time.Millisecond) {
+		err := c.finish(c.nodes[i].Go(method, true, result, nil))
+		if err == nil {
+			return
+		}
+		require.Less(c.t, time.Since(began), patience, "%s on node %d: %v", method, i, err)
+	}
+}
+
 func (c *cluster) await(what string, done func() bool) {
 	c.t.Helper()
 	c.awaitFor(patience, what, done)

@@ -50,6 +50,7 @@ func TestMain(m *testing.M) {
 	must(rpc.Register(n))
 	must(rpc.Register(&LargeNode{spec: n.spec}))
 	must(rpc.Register(&BankNode{spec: n.spec}))
+	must(rpc.Register(&MailerNode{spec: n.spec}))
 	rpc.ServeConn(pipes{os.Stdin, os.Stdout})
 }
 
@@ -112,6 +113,48 @@ func (n *Node) Open(_ bool, resumed *bool) error {
 	go n.work(leases, keptLease)
 	go n.work(leases, passedLease)
 	return nil
+}
+
+// openMember starts a node on the listener that the process has inherited, and waits until it is ready.
+func (s spec) openMember() *stele.Node {
+	ctx := context.Background()
+	name := s.Peers[s.Index].Name
+	listener, err := net.FileListener(os.NewFile(3, "listener"))
+	must(err)
+
+	// With small segments a store's log is trimmed, so an empty disk needs a snapshot.
+	node, err := stele.Open(ctx, stele.Config{
+		Name:           name,
+		Dir:            filepath.Join(s.Dir, name),
+		InitialMembers: s.Peers,
+		Listener:       listener,
+		LogHandler:     slog.NewTextHandler(os.Stderr, nil),
+		SegmentBytes:   8 * snapshotBytes,
+		JournalBytes:   4 << 20,
+		DiskReserve:    4 << 20,
+	})
+	must(err)
+	must(node.WaitReady(ctx))
+	return node
+}
+
+// checkInSync fails unless a node has caught up, and has that many complete replicas of each topic.
+func checkInSync(n *stele.Node, want map[string]int) error {
+	replicas := map[string]int{}
+	for _, p := range n.Status().Partitions {
+		if p.Readable && !p.Target {
+			replicas[p.Topic]++
+		}
+	}
+	for topic, count := range want {
+		if replicas[topic] < count {
+			return fmt.Errorf("the node has these replicas: %v", replicas)
+		}
+	}
+
+	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+	defer cancel()
+	return n.WaitInSync(ctx)
 }
 
 // persist repeats a call until it succeeds or is refused.

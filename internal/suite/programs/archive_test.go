@@ -200,5 +200,22 @@ func (x *archiveWorkload) checkPoint(store archive.Store, point archive.Point, c
 	if err != nil {
 		return err
 	}
-	return errors.Join(checkTransactions(writes, nil, logs[0], logs[1]), x.p.checkRestoredBank(ctx, c.Node(0), complete))
+	return errors.Join(checkTransactions(writes, nil, logs[0], logs[1]), x.p.checkRestored(ctx, c.Node(0), complete))
+}
+
+// A restorable is a workload that can go on in a restored cluster.
+type restorable interface {
+	preparedAt() time.Time
+	// checkRestored checks a point that is complete up to a time.
+	checkRestored(ctx context.Context, n *stele.Node, complete time.Time) error
+}
+
+func (p *program) checkRestored(ctx context.Context, n *stele.Node, complete time.Time) (err error) {
+	for _, r := range p.trials {
+		// An earlier point could have the workload's predecessor.
+		if w, ok := r.workload.(restorable); ok && (!r.successor || complete.After(w.preparedAt())) {
+			err = errors.Join(err, w.checkRestored(ctx, n, complete))
+		}
+	}
+	return err
 }

@@ -139,16 +139,7 @@ func readBooks(ctx context.Context, n *stele.Node) (*bank.Books, error) {
 	return b.Read(ctx)
 }
 
-// checkRestoredBank audits the program's bank, if it has one, in a restored point that is complete up to a time.
-func (p *program) checkRestoredBank(ctx context.Context, n *stele.Node, complete time.Time) error {
-	for _, r := range p.trials {
-		// An earlier point could have the bank's predecessor.
-		if w, ok := r.workload.(*bankWorkload); ok && (!r.successor || complete.After(w.prepared)) {
-			return w.checkRestored(ctx, n, complete)
-		}
-	}
-	return nil
-}
+func (w *bankWorkload) preparedAt() time.Time { return w.prepared }
 
 // checkRestored finishes the bank's work in a restored cluster, and audits it.
 func (w *bankWorkload) checkRestored(ctx context.Context, n *stele.Node, complete time.Time) error {

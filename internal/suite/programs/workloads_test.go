@@ -57,6 +57,7 @@ var workloads = map[string]func(*trial) workload{
 	"ingress":    newIngressWorkload,
 	"kv":         newKVWorkload,
 	"lease":      newLeaseWorkload,
+	"mailer":     newMailerWorkload,
 	"postponed":  newPostponedWorkload,
 	"schedule":   newScheduleWorkload,
 	"state":      newStateWorkload,

@@ -2,11 +2,10 @@ package bank
 
 import (
 	"fmt"
-	"maps"
 	"slices"
-	"strings"
 	"time"
 
+	"github.com/stelelog/stele/internal/testkit/violations"
 	"github.com/stelelog/stele/topic/kv"
 )
 
@@ -21,7 +20,7 @@ type Report struct {
 	Fired, Canceled int // timers
 	CanceledInTime  int // timers that must not fire
 
-	violations map[string][]string // by rule
+	violations violations.List
 }
 
 // String gives the counts.
@@ -31,20 +30,7 @@ func (r *Report) String() string {
 }
 
 // Err returns nil if the books balance. Otherwise it counts the violations of each rule, with examples.
-func (r *Report) Err() error {
-	if len(r.violations) == 0 {
-		return nil
-	}
-
-	total := 0
-	var text strings.Builder
-	for _, rule := range slices.Sorted(maps.Keys(r.violations)) {
-		cases := r.violations[rule]
-		total += len(cases)
-		fmt.Fprintf(&text, "\n%d times, %s: %s", len(cases), rule, strings.Join(cases[:min(len(cases), 3)], "; "))
-	}
-	return fmt.Errorf("%d violations in %d transfers:%s", total, r.Committed, &text)
-}
+func (r *Report) Err() error { return r.violations.Err() }
 
 type audit struct {
 	Report
@@ -60,7 +46,7 @@ func (h *History) Audit(books *Books, exact func(time.Time) bool) *Report {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
-	a := &audit{Report: Report{violations: map[string][]string{}}, books: books, records: map[message]int{}}
+	a := &audit{books: books, records: map[message]int{}}
 	a.checkLogs()
 
 	balances := map[int]int{}
@@ -80,7 +66,7 @@ func (h *History) Audit(books *Books, exact func(time.Time) bool) *Report {
 		a.checkTimer(t, cancels[t.ID], exact)
 	}
 	for m := range a.records {
-		a.violate("a record belongs to no transfer", "%v", m)
+		a.violations.Add("a record belongs to no transfer", "%v", m)
 	}
 
 	// This shows a lost timer even if its cancellation may have been in time.
@@ -88,13 +74,9 @@ func (h *History) Audit(books *Books, exact func(time.Time) bool) *Report {
 	return &a.Report
 }
 
-func (a *audit) violate(rule, format string, args ...any) {
-	a.violations[rule] = append(a.violations[rule], fmt.Sprintf(format, args...))
-}
-
 func (a *audit) expect(rule, subject string, got, want int) {
 	if got != want {
-		a.violate(rule, "%s has %d, want %d", subject, got, want)
+		a.violations.Add(rule, "%s has %d, want %d", subject, got, want)
 	}
 }
 
@@ -122,7 +104,7 @@ func (a *audit) checkLogs() {
 			a.expect("a record of "+at.Topic+" is not handled once", id, a.books.Handled(at.Topic, id), 1)
 
 			if at.Topic != Timers && i > 0 && a.revision(id) < a.revision(ids[i-1]) {
-				a.violate("records are not in commit order", "%s at offset %d of %v follows %s", id, i, at, ids[i-1])
+				a.violations.Add("records are not in commit order", "%s at offset %d of %v follows %s", id, i, at, ids[i-1])
 			}
 		}
 	}
@@ -135,9 +117,9 @@ func (a *audit) checkTransfer(t *Attempt) bool {
 	revision := a.revision(t.ID)
 	switch {
 	case t.outcome == Acknowledged && revision != t.revision:
-		a.violate("an acknowledged transfer is lost or has moved", "%s has revision %d, want %d", t.ID, revision, t.revision)
+		a.violations.Add("an acknowledged transfer is lost or has moved", "%s has revision %d, want %d", t.ID, revision, t.revision)
 	case t.outcome == Failed && revision != 0:
-		a.violate("a failed transfer is committed", "%s has revision %d", t.ID, revision)
+		a.violations.Add("a failed transfer is committed", "%s has revision %d", t.ID, revision)
 	case t.outcome == Unknown && revision != 0:
 		a.UnknownWhole++
 	case t.outcome == Unknown:
