@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/topic/kv"
-	"github.com/stelelog/stele/topic/queue"
 )
 
 // requestTTL is for how long a caller may repeat a charge without being charged twice.
@@ -20,6 +19,12 @@ func (id AccountID) String() string { return id.Tenant + "/" + id.Name }
 
 func accountKey(id AccountID) string      { return "account/" + id.String() }
 func statementPrefix(id AccountID) string { return "statement/" + id.String() + "/" }
+
+const pendingPrefix = "pending/"
+
+func pendingKey(account AccountID, id string) string {
+	return pendingPrefix + account.String() + "/" + id
+}
 
 // statementKey pads the number of a charge, because keys sort as text.
 func statementKey(id AccountID, n int64) string {
@@ -39,6 +44,12 @@ type Charge struct {
 	Account AccountID
 	ID      string // chosen by the caller
 	Cents   int64
+}
+
+// A Pending is a charge that was accepted, and is neither applied nor skipped.
+type Pending struct {
+	Charge Charge
+	Since  time.Time
 }
 
 // An Event tells other services of a change. Those of one account are in order.
@@ -62,7 +73,10 @@ func (b *billing) submit(ctx context.Context, c Charge) error {
 	_, err := b.store.Transact(ctx, func(ctx context.Context, tx *kv.Tx) error {
 		// An HTTP client that gets no response sends its request again, which only the ID reveals.
 		tx.Add(kv.Put("request/"+c.Account.String()+"/"+c.ID, nil).If(0).WithTTL(requestTTL))
-		return b.lineUp(ctx, tx, c)
+		return errors.Join(
+			b.pending.PutIn(tx, pendingKey(c.Account, c.ID), Pending{Charge: c, Since: time.Now()}),
+			jobs.ProduceIn(tx, c),
+		)
 	})
 	if errors.Is(err, kv.ErrExists) {
 		return nil
@@ -70,11 +84,32 @@ func (b *billing) submit(ctx context.Context, c Charge) error {
 	return err
 }
 
-// apply changes the account, adds to its statement, publishes the event and starts or cancels the dunning.
+// takePending removes a pending charge, so that it is either applied or skipped.
+func (b *billing) takePending(ctx context.Context, tx *kv.Tx, account AccountID, id string) error {
+	entry, err := b.pending.GetIn(ctx, tx, pendingKey(account, id))
+	if errors.Is(err, kv.ErrNotFound) {
+		return errNotPending
+	}
+	if err != nil {
+		return err
+	}
+	return tx.Add(kv.Delete(entry.Key))
+}
+
+// apply is the handler of a charge's job. It changes the account, adds to its statement, publishes the event and
+// starts or cancels the dunning.
 func (b *billing) apply(ctx context.Context, tx *kv.Tx, c Charge) error {
+	err := b.takePending(ctx, tx, c.Account, c.ID)
+	if errors.Is(err, errNotPending) {
+		return nil // it was skipped
+	}
+	if err != nil {
+		return err
+	}
+
 	entry, err := b.accounts.GetIn(ctx, tx, accountKey(c.Account))
 	if errors.Is(err, kv.ErrNotFound) {
-		return queue.Permanent(errors.New("the account is not open: open it and redrive the charge, or skip the charge"))
+		return errors.New("the account is not open: open it, or skip the charge")
 	}
 	if err != nil {
 		return err

@@ -177,11 +177,9 @@ func TestCharges(t *testing.T) {
 		require.Len(s, statement.Latest, 20)
 		require.Equal(s, "23", statement.Latest[0].ID)
 
-		for _, prefix := range []string{"line/", "waiting/"} {
-			page, err := s.store(0).List(s.Context(), prefix, kv.ListConfig{})
-			require.NoError(s, err)
-			require.Empty(s, page.Entries)
-		}
+		page, err := s.store(0).List(s.Context(), pendingPrefix, kv.ListConfig{})
+		require.NoError(s, err)
+		require.Empty(s, page.Entries)
 
 		require.Equal(s, http.StatusNotFound, s.call("GET", pathOf("acme/bob"), "").Code)
 		require.Equal(s, http.StatusBadRequest, s.call("PUT", pathOf("acme/a%2Fb"), "").Code)
@@ -204,8 +202,8 @@ func TestTenantsTakeTurns(t *testing.T) {
 		require.NoError(s, s.queue(jobs.Name).Resume(s.Context()))
 
 		// The small tenant comes when the big one has had its first turn.
-		b := newBilling(s.store(0))
-		turn := s.work(0, jobs.Name, jobs.StoreWorker(b.store, b.runJob))
+		b := newBilling(s.store(0), nil)
+		turn := s.work(0, jobs.Name, jobs.StoreWorker(b.store, b.apply))
 		require.NoError(s, s.queue(jobs.Name).Ack(s.Context(), turn))
 		require.NoError(s, b.submit(s.Context(), Charge{Account: AccountID{"small", "ann"}, ID: "1", Cents: 10}))
 
@@ -222,13 +220,13 @@ func TestAStoppedAccountIsVisibleAndHoldsUpNoOther(t *testing.T) {
 	defer log.SetOutput(os.Stderr)
 
 	run(t, 1, func(s *site) {
-		// There are more of them than workers, and than charges in a turn.
+		// There are more of them than workers.
 		closed := []string{"acme/a", "acme/b", "acme/c", "acme/d", "acme/e"}
 		var stops []string
 		for _, account := range closed {
-			s.charge(account, 1, 1)
-			s.charge(account, 2, 10)
-			stops = append(stops, account+" at 1 of 2")
+			s.charge(account, 9, 1)
+			s.charge(account, 10, 10)
+			stops = append(stops, account+" at 9 of 2")
 		}
 		s.open("acme/ann")
 		s.charge("acme/ann", 1, 10)
@@ -236,36 +234,33 @@ func TestAStoppedAccountIsVisibleAndHoldsUpNoOther(t *testing.T) {
 		s.await("acme/ann", "charged1 charged2")
 		require.Empty(s, s.stopped())
 
-		// Discarding a dead letter leaves nothing in the queue.
-		q := s.queue(jobs.Name)
-		n, err := q.DiscardIf(s.Context(), func(l stele.QueueDeadLetter) bool { return strings.Contains(string(l.Value), `"Name":"a"`) })
-		require.NoError(s, err)
-		require.Equal(s, 1, n)
 		time.Sleep(2*stoppedAfter + time.Second)
 		require.Equal(s, stops, s.stopped())
 
 		for _, account := range closed {
 			s.open(account)
 		}
-		require.Equal(s, http.StatusConflict, s.call("POST", pathOf("acme/a")+"/charges/2/skip", "").Code)
-		s.must("POST", pathOf("acme/a")+"/charges/1/skip", "")
-		s.await("acme/a", "skipped1 charged2")
+		require.Equal(s, http.StatusConflict, s.call("POST", pathOf("acme/ann")+"/charges/2/skip", "").Code, "it is applied")
+		s.must("POST", pathOf("acme/a")+"/charges/9/skip", "")
+		time.Sleep(time.Second) // far less than the delay of a retry
+		require.Equal(s, "skipped9 charged10", s.history("acme/a"))
 
-		// The dead letter of a skipped charge has no effect, and the others go on in order.
-		s.must("POST", pathOf("acme/b")+"/charges/1/skip", "")
-		_, err = q.Redrive(s.Context())
-		require.NoError(s, err)
-		for _, account := range closed[2:] {
-			s.await(account, "charged1 charged2")
+		// A charge that is skipped before its turn has no effect, and the others go on in order.
+		s.charge("acme/f", 1, 10)
+		s.charge("acme/f", 2, 1)
+		s.must("POST", pathOf("acme/f")+"/charges/2/skip", "")
+		s.open("acme/f")
+		for _, account := range closed[1:] {
+			s.await(account, "charged9 charged10")
 		}
-		s.await("acme/b", "skipped1 charged2")
-		require.EqualValues(s, 10, s.statement("acme/b").Owed)
+		s.await("acme/f", "skipped2 charged1")
+		require.EqualValues(s, 10, s.statement("acme/f").Owed)
 		require.Empty(s, s.stopped())
 	})
 	require.Contains(t, logged.String(), "stopped accounts: 5, such as acme/a")
 }
 
-func TestSkipRevivesATenantWhoseTurnWasCanceled(t *testing.T) {
+func TestACanceledChargeIsVisibleAndHoldsUpNothing(t *testing.T) {
 	run(t, 1, func(s *site) {
 		q := s.queue(jobs.Name)
 		require.NoError(s, q.Pause(s.Context()))
@@ -278,11 +273,15 @@ func TestSkipRevivesATenantWhoseTurnWasCanceled(t *testing.T) {
 		require.True(s, canceled)
 		require.NoError(s, q.Resume(s.Context()))
 
-		// The skipped charge is still in the tenant's line, ahead of ann's second.
 		s.charge("acme/ann", 2, 10)
-		s.must("POST", pathOf("acme/ann")+"/charges/1/skip", "")
 		s.await("acme/bob", "charged1")
-		s.await("acme/ann", "skipped1 charged2")
+		s.await("acme/ann", "charged2")
+
+		s.pass(stoppedAfter)
+		require.Equal(s, []string{"acme/ann at 1 of 1"}, s.stopped())
+		s.must("POST", pathOf("acme/ann")+"/charges/1/skip", "")
+		s.await("acme/ann", "charged2 skipped1")
+		require.Empty(s, s.stopped())
 	})
 }
 
@@ -324,7 +323,7 @@ func TestDunning(t *testing.T) {
 	})
 }
 
-// Node 1 works alone at first, and crashes before it acknowledges a turn, a charge and a step that it has committed.
+// Node 1 works alone at first, and crashes before it acknowledges a charge and a step that it has committed.
 func TestACrashChargesOnce(t *testing.T) {
 	ann := AccountID{"acme", "ann"}
 	run(t, 3, func(s *site) {
@@ -336,9 +335,8 @@ func TestACrashChargesOnce(t *testing.T) {
 		require.NoError(s, s.service.Stop(s.Context()))
 		require.NoError(s, s.queue(jobs.Name).Resume(s.Context()))
 
-		b := newBilling(s.store(1))
-		s.work(1, jobs.Name, jobs.StoreWorker(b.store, b.runJob))
-		s.work(1, jobs.Name, jobs.StoreWorker(b.store, b.runJob))
+		b := newBilling(s.store(1), nil)
+		s.work(1, jobs.Name, jobs.StoreWorker(b.store, b.apply))
 
 		// Bring the first timer forward.
 		due, err := steps.ScheduleOp(schedule.Item{ID: timerID(ann), After: time.Second}, Step{Account: ann, Debt: 1})
@@ -354,7 +352,7 @@ func TestACrashChargesOnce(t *testing.T) {
 			status, _ := s.queue(topic).Status(s.Context()) // zero during an election
 			return status.Acked
 		}
-		s.until("three turns, three charges and the step are done", func() bool { return acked(jobs.Name) == 6 && acked(steps.Name) == 1 })
+		s.until("three charges and the step are done", func() bool { return acked(jobs.Name) == 3 && acked(steps.Name) == 1 })
 		require.Equal(s, "charged1 reminded charged2 charged3", s.history("acme/ann"))
 		require.EqualValues(s, 30, s.statement("acme/ann").Owed)
 	})

@@ -90,7 +90,7 @@ func (h handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	switch err := h(ctx, w, r); {
 	case errors.Is(err, errBadCharge):
 		http.Error(w, err.Error(), http.StatusBadRequest)
-	case errors.Is(err, errNotFirst):
+	case errors.Is(err, errNotPending):
 		http.Error(w, err.Error(), http.StatusConflict)
 	case err != nil:
 		http.Error(w, err.Error(), stele.HTTPStatus(err))

@@ -2,7 +2,9 @@
 //
 //   - accounts.go applies a charge to an account and publishes its event.
 //   - dunning.go is a workflow that waits for days, and that a payment cancels.
-//   - order.go runs each account's charges in order, and lets tenants take turns, on one queue.
+//   - stopped.go finds the accounts whose charges fail, and skips a charge.
+//
+// The queue of the charges runs those of each account in order, and lets tenants take turns.
 //
 // Run it with "go run ./examples/billing -serve 127.0.0.1:8081", and try:
 //
@@ -10,7 +12,7 @@
 //	curl -X PUT $acme/ann                                  # open an account
 //	curl -X PUT $acme/ann/charges/1 -d '{"Cents":500}'     # charge it; a negative amount is a payment
 //	curl $acme/ann                                         # its balance and its latest charges
-//	curl -X PUT $acme/bob/charges/1 -d '{"Cents":500}'     # stops at a dead letter, because bob is not open
+//	curl -X PUT $acme/bob/charges/1 -d '{"Cents":500}'     # is retried, because bob is not open
 //	curl 127.0.0.1:8081/stopped                            # lists bob after a minute
 //	curl -X POST $acme/bob/charges/1/skip                  # lets bob's later charges run
 //
@@ -29,14 +31,21 @@ import (
 
 const (
 	queueName = "billing" // of both queues
-	failed    = "failed"  // the topic of their dead letters
+	failed    = "failed"  // the topic of the dunning's dead letters
 	workers   = 4         // for each queue, on each node
 )
 
 var (
 	events = typed.JSON("events", func(e Event) string { return e.Account.String() })
-	jobs   = typed.JSON[Job]("jobs", nil)
 	steps  = typed.JSON[Step]("dunning", nil)
+	jobs   = typed.JSON("charges", func(c Charge) string { return c.Account.String() }).
+		WithHeader("tenant", func(c Charge) string { return c.Account.Tenant })
+)
+
+var (
+	// A dead letter would let the account's later charges go first. Without one, a charge is retried until it is skipped.
+	jobsConfig  = stele.QueueConfig{TenantHeader: "tenant", OrderByKey: true}
+	stepsConfig = stele.QueueConfig{DeadLetter: failed, MaxAttempts: 100}
 )
 
 func main() {
@@ -48,38 +57,44 @@ type billing struct {
 	store    *kv.Store
 	accounts typed.Store[Account]
 	charges  typed.Store[Charge]
-	lines    typed.Store[line]
+	pending  typed.Store[Pending]
+	queue    *stele.Queue // of the charges
 }
 
-func newBilling(store *kv.Store) *billing {
+func newBilling(store *kv.Store, queue *stele.Queue) *billing {
 	return &billing{
 		store:    store,
 		accounts: typed.JSONStore[Account](store),
 		charges:  typed.JSONStore[Charge](store),
-		lines:    typed.JSONStore[line](store),
+		pending:  typed.JSONStore[Pending](store),
+		queue:    queue,
 	}
 }
 
 // setup runs on every node at every start.
 func setup(ctx context.Context, s *service.Service) error {
-	month := stele.TopicConfig{Retention: stele.Retention{Age: 30 * 24 * time.Hour}}
+	// OrderByKey needs a topic with one partition.
+	month := stele.TopicConfig{Partitions: 1, Retention: stele.Retention{Age: 30 * 24 * time.Hour}}
 	for _, name := range []string{events.Name, jobs.Name, steps.Name, failed} {
 		if _, err := s.Node.EnsureTopic(ctx, name, month); err != nil {
 			return err
 		}
 	}
-	for _, name := range []string{jobs.Name, steps.Name} {
-		if _, err := s.Node.EnsureQueue(ctx, name, queueName, stele.QueueConfig{DeadLetter: failed, MaxAttempts: 100}); err != nil {
-			return err
-		}
+
+	queue, err := s.Node.EnsureQueue(ctx, jobs.Name, queueName, jobsConfig)
+	if err != nil {
+		return err
+	}
+	if _, err := s.Node.EnsureQueue(ctx, steps.Name, queueName, stepsConfig); err != nil {
+		return err
 	}
 	store, err := kv.Open(ctx, s.Node, "billing", kv.Config{})
 	if err != nil {
 		return err
 	}
 
-	b := newBilling(store)
-	s.Work(jobs.Name, queueName, workers, jobs.StoreWorker(store, b.runJob))
+	b := newBilling(store, queue)
+	s.Work(jobs.Name, queueName, workers, jobs.StoreWorker(store, b.apply))
 	s.Work(steps.Name, queueName, workers, steps.StoreWorker(store, b.runStep))
 	s.RepeatWith("stopped", "@every 1m", service.RepeatConfig{LatestOnly: true}, b.logStopped)
 	b.route(s.Mux)

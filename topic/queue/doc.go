@@ -3,8 +3,8 @@
 //
 // A worker receives a record under a lease and acknowledges it when the work is
 // done. If the lease ends first, the record is delivered again. Delivery is at
-// least once and unordered. Leases and acknowledgements are synced on a quorum of
-// the record's partition, so they survive the same failures as the record.
+// least once, and unordered unless [Config.OrderByKey] is set. Leases and acknowledgements are
+// synced on a quorum of the record's partition, so they survive the same failures as the record.
 //
 // Applications reach queues through stele.Node:
 //

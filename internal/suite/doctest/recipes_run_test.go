@@ -194,6 +194,59 @@ func TestRecipeUniqueJob(t *testing.T) {
 	})
 }
 
+func TestRecipeFailedJob(t *testing.T) {
+	cook(t, "exports exports-failed", func(k *kitchen) {
+		exports, letters := k.queue("exports"), k.queue("exports-failed")
+		require.NoError(k, exports.SetConfig(k.Ctx, stele.QueueConfig{DeadLetter: "exports-failed", DeadLetterCanceled: true, MaxAttempts: 1}))
+		next := func(q *stele.Queue) stele.QueueMessage {
+			jobs, err := q.Receive(k.Ctx, 1)
+			require.NoError(k, err)
+			return jobs[0]
+		}
+		handle := func(letter stele.QueueMessage) { require.NoError(k, exportFailed(k.Ctx, k.store, exports, letter)) }
+
+		for _, end := range []func(){
+			func() {
+				k.OK(exports.Cancel(k.Ctx, 0, 0))
+				jobs, err := exports.ReceiveWithin(k.Ctx, 1, time.Second) // the letter waits for the job's turn
+				require.NoError(k, err)
+				require.Empty(k, jobs)
+			},
+			func() { k.OK(exports.Cancel(k.Ctx, 0, next(exports).Offset)) },
+			func() { require.NoError(k, exports.Reject(k.Ctx, next(exports))) },
+			func() { require.NoError(k, exports.Nack(k.Ctx, 0, next(exports))) },
+		} {
+			k.OK(requestExport(k.Ctx, k.store, "ann"))
+			end()
+			handle(next(letters))
+			require.Empty(k, k.keys("exporting/"))
+		}
+
+		// A redrive brings none of them back.
+		n, err := exports.Redrive(k.Ctx)
+		require.NoError(k, err)
+		require.Zero(k, n)
+
+		// A job that is redriven first keeps its key until it fails again.
+		k.OK(requestExport(k.Ctx, k.store, "ann"))
+		require.NoError(k, exports.Reject(k.Ctx, next(exports)))
+		letter := next(letters)
+		k.OK(exports.RedriveLetter(k.Ctx, letter.Offset))
+		handle(letter)
+		require.NotEmpty(k, k.keys("exporting/"))
+
+		require.NoError(k, exports.Reject(k.Ctx, next(exports)))
+		letter = next(letters)
+		handle(letter)
+		require.Empty(k, k.keys("exporting/"))
+
+		// A letter that comes again leaves the next export alone.
+		k.OK(requestExport(k.Ctx, k.store, "ann"))
+		handle(letter)
+		require.NotEmpty(k, k.keys("exporting/"))
+	})
+}
+
 func TestRecipeDebouncing(t *testing.T) {
 	cook(t, "reindex", func(k *kitchen) {
 		for range 3 {

@@ -152,6 +152,17 @@ func requestExport(ctx context.Context, store *kv.Store, user string) (kv.Revisi
 	)
 }
 
+func exportFailed(ctx context.Context, store *kv.Store, exports *stele.Queue, letter stele.QueueMessage) error {
+	if err := exports.DiscardLetter(ctx, letter.Offset); errors.As(err, new(*stele.InvalidError)) {
+		return nil // an operator has redriven it, so the job runs again
+	} else if err != nil {
+		return err
+	}
+	return store.Once(ctx, letter, "failed", func(ctx context.Context, tx *kv.Tx) error {
+		return tx.Add(kv.Delete("exporting/" + string(letter.Key)))
+	})
+}
+
 func edit(ctx context.Context, store *kv.Store, page string, text []byte) (kv.Revision, error) {
 	reindex := schedule.Item{ID: "reindex/" + page, Topic: "reindex", After: 10 * time.Second, Record: stele.Record{Key: []byte(page)}}
 	return store.Commit(ctx, kv.Put("page/"+page, text), kv.Schedule(reindex))
