@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"sync/atomic"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/bench/versus/result"
@@ -19,6 +20,9 @@ type steleJobs struct {
 	stores  []*kv.Store // by node, or that of the client
 	queue   *stele.Queue
 	workers queue.WorkConfig // of each node
+	tenants int
+	ordered bool
+	filled  atomic.Int64 // jobs so far
 }
 
 func (s *steleSubject) OpenJobs(ctx context.Context, cell result.Cell, _ int) (jobQueue, error) {
@@ -26,6 +30,8 @@ func (s *steleSubject) OpenJobs(ctx context.Context, cell result.Cell, _ int) (j
 		steleSubject: s,
 		topic:        fmt.Sprint("jobs-", cell.Mode, "-", cell.Inflight, "-", len(s.services)),
 		workers:      queue.WorkConfig{Workers: workersFor(cell) / len(s.nodes), Prefetch: s.prefetch},
+		tenants:      cell.Tenants,
+		ordered:      cell.Ordered,
 	}
 
 	_, err := s.nodes[0].CreateTopic(ctx, j.topic, stele.TopicConfig{Partitions: uint32(cell.Partitions), Replicas: uint32(len(s.nodes))})
@@ -40,7 +46,17 @@ func (s *steleSubject) OpenJobs(ctx context.Context, cell result.Cell, _ int) (j
 		j.stores = append(j.stores, store)
 	}
 
-	j.queue, err = s.nodes[0].CreateQueue(ctx, j.topic, "versus", stele.QueueConfig{})
+	cfg := stele.QueueConfig{OrderByKey: j.ordered}
+	if j.tenants > 0 {
+		// Each limit is the largest that a queue accepts.
+		cfg.TenantHeader = "tenant"
+		cfg.Concurrency = 4096
+		cfg.TenantConcurrency = 4096
+		cfg.Rate = 1e6
+		cfg.TenantRate = 1e6
+	}
+
+	j.queue, err = s.nodes[0].CreateQueue(ctx, j.topic, "versus", cfg)
 	return j, err
 }
 
@@ -71,7 +87,18 @@ func (j *steleJobs) decide(ctx context.Context, caller, row int, value []byte) e
 func rowKey(row int) string { return fmt.Sprint("row/", row) }
 
 func (j *steleJobs) fill(ctx context.Context, n int) error {
-	_, err := j.producers[0].Produce(ctx, j.topic, make([]stele.Record, n)...)
+	records := make([]stele.Record, n)
+	for i := range records {
+		number := j.filled.Add(1)
+		if j.tenants > 0 {
+			records[i].Headers = []stele.Header{{Key: "tenant", Value: fmt.Append(nil, number%int64(j.tenants))}}
+		}
+		if j.ordered {
+			records[i].Key = fmt.Append(nil, number)
+		}
+	}
+
+	_, err := j.producers[0].Produce(ctx, j.topic, records...)
 	return err
 }
 

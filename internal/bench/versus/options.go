@@ -84,6 +84,8 @@ func (o *options) flags() *flag.FlagSet {
 	f.IntVar(&c.Keys, "keys", c.Keys, "in put, cas, get and rebuild modes, first fill the store with this `number` of keys, and use random ones")
 	f.IntVar(&c.Writes, "writes", c.Writes, "in get mode with -keys, the `percent` of the calls that are puts")
 	f.IntVar(&c.Prefetch, "prefetch", c.Prefetch, "in queue, transact-work, commit and backlog modes, the `jobs` that each of Stele's nodes may lease ahead")
+	f.IntVar(&c.Tenants, "tenants", c.Tenants, "in backlog mode, the `number` of Stele's tenants, whose limits never bind")
+	f.BoolVar(&c.Ordered, "ordered", c.Ordered, "in backlog mode, give Stele's queue OrderByKey and each job its own key")
 	f.DurationVar(&c.Delay, "delay", c.Delay, "one-way delay between nodes")
 	f.BoolVar(&c.Client, "client", c.Client,
 		"in "+strings.Join(clientModes, ", ")+" modes, make the calls from a client, whose links also have -delay")
@@ -177,6 +179,8 @@ func validate(c result.Cell) error {
 		return fmt.Errorf("-writes is %d, want 0 to 100, with -mode get and -keys", c.Writes)
 	case c.Prefetch > 0 && c.Mode == "queue" && (c.Batch != 1 || c.Sync):
 		return fmt.Errorf("-prefetch is %d, want neither -batch nor -sync with -mode queue", c.Prefetch)
+	case (c.Tenants != 0 || c.Ordered) && (c.Tenants < 0 || c.Mode != "backlog" || c.Subject != "stele" || c.Partitions != 1):
+		return fmt.Errorf("-tenants is %d and -ordered is %v, want them only with -mode backlog, -subjects stele and -partitions 1", c.Tenants, c.Ordered)
 	case c.Stale && c.Mode == "get" && strings.HasPrefix(c.Subject, "etcd"):
 		return fmt.Errorf("-subjects has %q, want Stele or NATS with -stale", c.Subject)
 	case c.Arrivals > 0 && (!slices.Contains(arrivalModes, c.Mode) || c.Batch != 1 || c.PeerBatch > 0):

@@ -51,6 +51,9 @@ func printSummary(w io.Writer, results []result.Result) {
 		if s.Prefetch > 0 {
 			fmt.Fprintf(w, " prefetch=%d", s.Prefetch)
 		}
+		if s.Tenants > 0 || s.Ordered {
+			fmt.Fprintf(w, " tenants=%d ordered=%v", s.Tenants, s.Ordered)
+		}
 		if s.Arrivals > 0 {
 			fmt.Fprintf(w, " arrivals=%d", s.Arrivals)
 		}

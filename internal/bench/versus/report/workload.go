@@ -93,6 +93,12 @@ func (w *workload) String() string {
 	if w.Prefetch > 0 {
 		terms = append(terms, count(w.Prefetch, "prefetched job"))
 	}
+	if w.Tenants > 0 {
+		terms = append(terms, count(w.Tenants, "tenant")+" with limits")
+	}
+	if w.Ordered {
+		terms = append(terms, "in order by key")
+	}
 	if w.Values == "json" {
 		terms = append(terms, "JSON")
 	}

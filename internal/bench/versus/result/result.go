@@ -38,6 +38,8 @@ type Cell struct {
 	Keys     int           `json:"keys,omitempty"`     // in the store; zero for 64 per writer
 	Writes   int           `json:"writes,omitempty"`   // percent of the calls in get mode that are puts
 	Prefetch int           `json:"prefetch,omitempty"` // jobs that each of Stele's nodes may lease ahead of its workers
+	Tenants  int           `json:"tenants,omitempty"`  // of Stele's backlog, with limits that never bind
+	Ordered  bool          `json:"ordered,omitempty"`  // Stele's backlog has OrderByKey, and a key for each job
 }
 
 // HasSubject reports whether the cell's mode measures a subject, and not the machine.
