@@ -2,6 +2,7 @@ package queue
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -11,6 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
 )
 
 // flowOf returns the settings of flow control in c, which need not be valid.
@@ -126,12 +128,13 @@ func (s *Service) CheckGrowth(ctx context.Context, topicName string, total uint3
 		}
 	}
 
-	for _, topic := range growing {
-		response, err := s.callIn(ctx, queuestate.V6, ext.Partition{Incarnation: topic}, queuestate.Op{Kind: kindHasFlow})
-		if err != nil {
+	for _, i := range growing {
+		response, err := s.callIn(ctx, queuestate.V6, ext.Partition{Incarnation: i}, queuestate.Op{Kind: kindHasFlow})
+		switch {
+		case errors.Is(err, topic.ErrLost): // its queues are lost too
+		case err != nil:
 			return fmt.Errorf("queue: check the queues of %.80q: %w", topicName, unchanged(err))
-		}
-		if newDecoder(response).Bool() {
+		case newDecoder(response).Bool():
 			return errPartitions(int(total))
 		}
 	}

@@ -267,14 +267,15 @@ func (c *committer) chooseCanceled(r *request) error {
 	case covered:
 		r.stage = cancelDone
 	default:
-		r.stage = cancelMore
+		err = errIndexing
 		c.viewFlow(f, func(st *queuestate.State, q *queuestate.Queue) {
 			if f.hasShelf && (c.indexes.account(f) >= 1 || f.scanned >= st.Reach(q)) {
 				r.stage = cancelBlocked
+				err = nil
 			}
 		})
 	}
-	return nil
+	return err
 }
 
 // readNames decodes the names that follow a request of kindTenants.

@@ -23,7 +23,8 @@ var notCrossed = map[string]string{
 		Node.DescribeGroup Node.PlanDecommission Node.ListAttachments Node.WaitInSync Node.PlanStop Node.DescribeCluster
 		Node.FlushIngress Node.Problems Node.Quarantine Node.ReadQuarantined Node.OpenQueue Node.ListQueues Node.WaitReady
 		Node.ReadinessChanges Decommission.Wait Producer.Flush Consumer.Poll Tx.Wait Queue.Status Queue.Jobs Queue.DeadLetters
-		Queue.WaitingLetters Queue.CountLetters Store.Get Store.GetMany Store.Revision Store.List Store.All Store.Watch
+		Queue.WaitingLetters Queue.CountLetters Queue.Tenants Queue.Explain
+		Store.Get Store.GetMany Store.Revision Store.List Store.All Store.Watch
 		Store.WatchKey Store.Follow Store.Wait Set.All Set.Holder Set.Watch Scheduler.All Scheduler.Get Scheduler.Status Replica.Read
 		Replica.ReadLocal Leader.Read typed.Store.Get typed.Store.GetIn typed.Store.List typed.Store.All
 		typed.Store.GetManyIn typed.Store.ListIn Store.Handled
