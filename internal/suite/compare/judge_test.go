@@ -2,9 +2,7 @@ package main
 
 import (
 	"math/rand/v2"
-	"regexp"
 	"slices"
-	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -129,33 +127,4 @@ func TestOneSlowRunOfTheReleaseDoesNotClearAFigure(t *testing.T) {
 	release := append(slices.Repeat([]float64{100}, confirmingRuns-1), 5000)
 	tree := slices.Repeat([]float64{900}, confirmingRuns)
 	assert.True(t, confirms("p95-ms", release, tree))
-}
-
-func TestAChangeExcusesOnlyItsOwnFiguresSeedsAndReleases(t *testing.T) {
-	changes := []change{{
-		releases: []string{"old"},
-		scenario: "shutdown of",
-		figures:  "shutdown/.*-ms",
-	}}
-	names := []string{"put/during/median-ms", "shutdown/during/median-ms"}
-
-	regressions, excused := splitIntended(changes, "old", "put; shutdown of member 1", names)
-	assert.Equal(t, names[:1], regressions)
-	assert.Equal(t, names[1:], excused)
-
-	regressions, _ = splitIntended(changes, "new", "put; shutdown of member 1", names)
-	assert.Equal(t, names, regressions)
-
-	regressions, _ = splitIntended(changes, "old", "put; crash of member 1", names)
-	assert.Equal(t, names, regressions)
-}
-
-func TestEachIntendedChangeIsComplete(t *testing.T) {
-	for _, c := range intended {
-		assert.NotEmpty(t, c.reason)
-		assert.NotEmpty(t, c.releases, c.reason)
-
-		coversAll := regexp.MustCompile("^(" + c.figures + ")$").MatchString("cluster/after/success")
-		assert.False(t, coversAll && !strings.HasPrefix(c.scenario, "^seed "), "too broad: %s", c.reason)
-	}
 }

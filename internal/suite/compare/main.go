@@ -1,14 +1,14 @@
-// Compare runs ordinary services on a release and on the tree, and fails where the tree is worse.
+// Compare runs ordinary services on a release and on the tree, and reports where the tree is worse.
 // .ci/compare builds package service against both, and calls this program with the two binaries.
 //
 // A seed fixes the service, its requests and its events, but not the order of goroutines or the election
 // timeouts, so two runs of one build differ. If a figure of the tree looks worse, the seed is repeated on both
 // builds. The figure counts as a regression only if, after five runs of each, the tree's best run is
-// still clearly worse than the release's worst, and if new runs of both builds confirm that. Changes that are
-// intended are listed in intended.go.
+// still clearly worse than the release's worst, and if new runs of both builds confirm that. A reviewer then
+// decides whether the change is worth its price.
 //
-// A record that is missing or a call that is stuck fails the seed in any run of the tree. Outside the supported
-// conditions, only those and repeated records count.
+// The program fails only if a run does not finish, or if any run of the tree has a missing record or a stuck call.
+// Outside the supported conditions, only those and repeated records count.
 package main
 
 import (
@@ -41,12 +41,13 @@ type verdict string
 const (
 	seedPassed      verdict = "ok"
 	seedUnconfirmed verdict = "unconfirmed" // a figure was worse in the first runs, but not clearly in the new ones
+	seedWorse       verdict = "worse"
 	seedFailed      verdict = "FAIL"
 )
 
 func main() {
 	var (
-		name          = flag.String("name", "", "the release's commit, as intended.go spells it")
+		name          = flag.String("name", "", "the release's commit, for the summary")
 		release       = flag.String("release", "", "the release's binary of package service")
 		tree          = flag.String("tree", "", "the tree's binary of package service")
 		from          = flag.Uint64("from", 1, "the first seed")
@@ -61,7 +62,7 @@ func main() {
 	)
 	flag.Parse()
 
-	c := comparison{name: *name}
+	var c comparison
 	var err error
 	if c.release, err = newBuild("release", *release, *keep); err != nil {
 		log.Fatal(err)
@@ -114,6 +115,10 @@ func main() {
 		fmt.Printf("seeds that looked worse at first, but were not confirmed: %v\n", doubtful)
 	}
 
+	if worse := results[seedWorse]; len(worse) > 0 {
+		fmt.Printf("seeds with figures that are worse: %v\n", worse)
+	}
+
 	failed := results[seedFailed]
 	fmt.Printf("%d seeds against %s, of which %d failed: %v\n", ran, *name, len(failed), failed)
 	if len(failed) > 0 {
@@ -121,16 +126,13 @@ func main() {
 	}
 }
 
-type comparison struct {
-	name          string
-	release, tree build
-}
+type comparison struct{ release, tree build }
 
 // try compares the builds with one seed, and describes the result.
 func (c comparison) try(seed uint64, verbose bool) (text string, result verdict) {
 	var release, tree runs
 	var scenario string
-	var regressions, excused []string
+	var regressions []string
 
 	// The builds take turns, until nothing looks worse.
 	for limit := maxRuns; len(tree) == 0 || (len(regressions) > 0 && len(release) < limit); {
@@ -152,8 +154,7 @@ func (c comparison) try(seed uint64, verbose bool) (text string, result verdict)
 		}
 		*results = append(*results, r.Figures)
 
-		suspects := promised(worse(release, tree), r.Supported)
-		regressions, excused = splitIntended(intended, c.name, fmt.Sprintf("seed %d: %s", seed, scenario), suspects)
+		regressions = promised(worse(release, tree), r.Supported)
 
 		// Two or three values are easily all worse by chance.
 		if someRunLacks(slices.Concat(release, tree), regressions) {
@@ -178,7 +179,7 @@ func (c comparison) try(seed uint64, verbose bool) (text string, result verdict)
 
 	switch {
 	case len(regressions) > 0:
-		result = seedFailed
+		result = seedWorse
 	case len(unconfirmed) > 0:
 		result = seedUnconfirmed
 	default:
@@ -193,8 +194,6 @@ func (c comparison) try(seed uint64, verbose bool) (text string, result verdict)
 		switch {
 		case slices.Contains(regressions, name):
 			mark = "WORSE"
-		case slices.Contains(excused, name):
-			mark = "intended"
 		case slices.Contains(rare, name):
 			mark = "too few"
 		case slices.Contains(unconfirmed, name):

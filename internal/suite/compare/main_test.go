@@ -28,7 +28,7 @@ func keptBuild(t *testing.T, role string, supported bool, kept runs) build {
 	return b
 }
 
-func TestASeedFailsOnlyIfNewRunsConfirmTheFirst(t *testing.T) {
+func TestASeedIsWorseOnlyIfNewRunsConfirmTheFirst(t *testing.T) {
 	good := func(n int) []float64 { return slices.Repeat([]float64{0.6}, n) }
 	bad := func(n int) []float64 { return slices.Repeat([]float64{0.4}, n) }
 
@@ -39,8 +39,8 @@ func TestASeedFailsOnlyIfNewRunsConfirmTheFirst(t *testing.T) {
 		says          string
 	}{
 		{"equal builds need no new runs", good(1), good(1), seedPassed, "ok after 2 runs"},
-		{"always worse", good(20), bad(20), seedFailed, "WORSE"},
-		{"worse in a third of the new runs", good(20), slices.Concat(bad(10), good(10)), seedFailed, "WORSE"},
+		{"always worse", good(20), bad(20), seedWorse, "WORSE"},
+		{"worse in a third of the new runs", good(20), slices.Concat(bad(10), good(10)), seedWorse, "WORSE"},
 		{"five unlucky runs", slices.Concat(good(13), bad(7)), slices.Concat(bad(12), good(8)), seedUnconfirmed, queueSuccess},
 		{"the first runs do not count again", good(20), slices.Concat(bad(6), good(14)), seedUnconfirmed, queueSuccess},
 		{"all new runs are alike", good(20), slices.Concat(bad(5), good(15)), seedUnconfirmed, queueSuccess},
@@ -62,11 +62,16 @@ func TestOnlySafetyIsJudgedOutsideTheSupportedConditions(t *testing.T) {
 	for name, outside := range map[string]verdict{
 		"put/after/p95-ms":          seedPassed,
 		"queue/during/dead-letters": seedPassed,
-		"queue/during/repeats":      seedFailed,
+		"queue/during/repeats":      seedWorse,
 		"reader/end/missing":        seedFailed,
 		"put/end/stuck":             seedFailed,
 	} {
-		for supported, want := range map[bool]verdict{true: seedFailed, false: outside} {
+		inside := seedWorse
+		if outside == seedFailed {
+			inside = seedFailed
+		}
+
+		for supported, want := range map[bool]verdict{true: inside, false: outside} {
 			c := comparison{
 				release: keptBuild(t, "release", supported, slices.Repeat(each(name, 0), 20)),
 				tree:    keptBuild(t, "tree", supported, slices.Repeat(each(name, 100), 20)),
