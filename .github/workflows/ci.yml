@@ -32,9 +32,11 @@ jobs:
         with:
           init-shell: none
       - if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
-        run: .ci/run full && .ci/run s3
+        run: .ci/run full
         env:
           STELE_EXCEPT: containers # this job's container has no Docker engine
+      - if: ${{ !cancelled() && (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch') }}
+        run: .ci/run weekly
 
   containers:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
