@@ -57,28 +57,33 @@ func (x *Index) JobsOf(name string, below storage.Offset, maxCost int) *queuesta
 		return new(queuestate.Sets)
 	}
 
+	// A follower is behind a job of its own tenant, unless two hashes collide.
 	all := make([]storage.Offset, 0, t.jobs)
+	add := func(o storage.Offset, key uint64) {
+		all = append(all, o)
+		if behind := x.followers[key]; behind != nil && x.hasKey(o, key) {
+			for _, f := range behind.all() {
+				if f.lane.tenant == t {
+					all = append(all, f.offset)
+				}
+			}
+		}
+	}
+
 	for _, l := range t.lanes {
 		if l == nil {
 			continue
 		}
 		for _, e := range l.fresh.all() {
-			all = append(all, e.offset)
+			add(e.offset, e.key)
 		}
 		for _, r := range l.freed {
-			all = append(all, storage.Offset(r.rank))
-		}
-	}
-	for _, behind := range x.followers {
-		for _, f := range behind.all() {
-			if f.lane.tenant == t {
-				all = append(all, f.offset)
-			}
+			add(storage.Offset(r.rank), r.value)
 		}
 	}
 	for o, j := range x.started {
 		if j.lane != nil && j.lane.tenant == t {
-			all = append(all, o)
+			add(o, j.key)
 		}
 	}
 	slices.Sort(all)

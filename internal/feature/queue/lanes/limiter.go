@@ -73,6 +73,7 @@ func (m *limiter) refund(l limit) { m.due -= l.interval() }
 func (m *limiter) adapt(l limit, now time.Duration) {
 	if l.rate == 0 {
 		m.due = 0
+		m.bound = 0
 	}
 	m.due = min(m.due, now+slack+l.interval())
 	m.bound = min(m.bound, m.due+boundFor)

@@ -236,8 +236,7 @@ func TestOrderLimitsAndCountsHoldWhateverHappens(t *testing.T) {
 				case n < 92:
 					l.commit(l.cancelOp(storage.Offset(random.IntN(len(l.log) + 1))))
 				case n < 93:
-					sets := l.x.JobsOf(tenant(), storage.Offset(len(l.log)-random.IntN(5)), 1000)
-					l.commit(queuestate.Op{Kind: queuestate.CancelSet, Token: l.state.Revision, Sets: sets})
+					l.cancelTenant(tenant(), storage.Offset(len(l.log)-random.IntN(5)))
 				case n < 96:
 					l.commit(queuestate.Op{Kind: queuestate.PauseTenant + queuestate.Kind(min(random.IntN(3), 1)), Cause: tenant()})
 				case n < 97:
@@ -252,6 +251,20 @@ func TestOrderLimitsAndCountsHoldWhateverHappens(t *testing.T) {
 			require.EqualValues(t, len(l.log), l.q.Acked+l.q.Canceled)
 			require.Zero(t, l.x.Bytes())
 		})
+	}
+}
+
+func (l *leader) cancelTenant(name string, below storage.Offset) {
+	var want []storage.Offset
+	for o := range storage.Offset(len(l.log)) {
+		if l.unfinished(o) && (o >= below || l.label(o).Tenant != name) {
+			want = append(want, o)
+		}
+	}
+
+	l.commit(queuestate.Op{Kind: queuestate.CancelSet, Token: l.state.Revision, Sets: l.x.JobsOf(name, below, 1000)})
+	for o := range storage.Offset(len(l.log)) {
+		require.Equal(l, slices.Contains(want, o), l.unfinished(o), "job %d", o)
 	}
 }
 
