@@ -7,13 +7,8 @@ import (
 	"github.com/stelelog/stele/topic/record"
 )
 
-// Set returns the headers of old whose names are not among those of added, followed by added. It changes neither, but
-// may return one of them.
+// Set returns the headers of old whose names are not among those of added, followed by added. It changes neither.
 func Set(old []record.Header, added ...record.Header) []record.Header {
-	if len(old) == 0 {
-		return added
-	}
-
 	kept := slices.DeleteFunc(slices.Clone(old), func(h record.Header) bool {
 		return slices.ContainsFunc(added, func(other record.Header) bool { return other.Key == h.Key })
 	})

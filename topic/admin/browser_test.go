@@ -102,6 +102,17 @@ func TestBrowser(t *testing.T) {
 		look(tab, text)
 	}
 
+	h.populateTenants(stele.QueueConfig{OrderByKey: true, TenantConcurrency: 4, Rate: 0.5})
+	home()
+	b.Click("mailer")
+	look("tenants", "acme", "<script>", "0.5 a second")
+	b.Click("Explain")
+	look("explained", "Job 0/0 waits because no worker is free")
+	b.Click("Cancel its jobs")
+	look("cancel-tenant", "unfinished jobs dropped: 3")
+	confirm("mailer")
+	require.Contains(t, b.Text(), `canceled 3 jobs of the tenant "acme"`)
+
 	home()
 	b.Click("totals")
 	look("group", "Lag\n30")

@@ -282,3 +282,22 @@ func TestTimestampConfigurations(t *testing.T) {
 		require.Equal(t, match{2, appended[1]}, c.seek("log", newestRecord))
 	})
 }
+
+func TestATopicWhoseQueueHasLimitsKeepsOnePartition(t *testing.T) {
+	run(t, 1, func(t *testing.T, f *fixture) {
+		f.serve(Config{}, 0)
+		c := f.dial(0)
+		require.Zero(t, c.createTopic("sends", ""))
+		_, err := f.Node(0).CreateQueue(f.ctx, "sends", "mailer", stele.QueueConfig{Rate: 100})
+		require.NoError(t, err)
+
+		grow := &kmsg.CreatePartitionsRequest{Topics: []kmsg.CreatePartitionsRequestTopic{{Topic: "sends", Count: 2}}}
+		refusal := c.do(grow).(*kmsg.CreatePartitionsResponse).Topics[0]
+		require.Equal(t, errInvalidRequest, refusal.ErrorCode)
+		require.Contains(t, *refusal.ErrorMessage, "one leader must see all of its jobs")
+
+		topic, err := f.Node(0).DescribeTopic(f.ctx, "sends")
+		require.NoError(t, err)
+		require.Len(t, topic.Partitions, 1)
+	})
+}

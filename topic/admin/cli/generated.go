@@ -122,6 +122,9 @@ func runOp(ctx context.Context, o *server.Op, args []string, io console) error {
 				return missing("-"+p.Flag, true)
 			}
 		}
+		if o.Command == "queue cancel" && !f.given("tenant") && !f.given("quoted-tenant") {
+			return missing("-tenant, or -partition with -offset,", !f.given("partition") || !f.given("offset"))
+		}
 		return ""
 	}, func(c *client.Client) error {
 		path := o.Path()
@@ -171,7 +174,7 @@ func runOp(ctx context.Context, o *server.Op, args []string, io console) error {
 
 		var text bytes.Buffer
 		o.Print(&text, in, result)
-		if o.Command == "recurring run" {
+		if o.Command == "recurring run" || o.Command == "queue explain" {
 			// Its text suggests a command, which must reach the same cluster. The text of other
 			// commands can hold records, which must stay as they are.
 			return f.show(response, "%s", io.named(text.String()))

@@ -64,8 +64,8 @@ func TestOperateAService(t *testing.T) {
 
 	const q = " -topic t -name q"
 	expect("queue create -dead-letter dead -json"+q, "0 {}$")
-	expect("queue describe"+q, "0 .* retries-for 11s to 15s$")
-	expect("queue configure -max-attempts 100"+q, "0 .* retries-for 1h10m32s to 1h34m3s$")
+	expect("queue describe"+q, "0 .* retries-for 11s to 15s dead-letter-canceled false ")
+	expect("queue configure -max-attempts 100"+q, "0 .* retries-for 1h10m32s to 1h34m3s dead-letter-canceled false ")
 	expect("queue configure -max-attempts 1000000 -retry-delay 168h"+q, "0 .* retries-for 1921535h.* to 2562047h")
 	expect("queue configure -max-attempts 2 -retry-delay 5s"+q, "0 .* visibility 30s dead-letter dead max-attempts 2 retry-delay 5s ")
 	expect("queue jobs"+q, `0 PARTITION .* 0 0 0 - - k one 0 1 0 `)
@@ -85,7 +85,7 @@ func TestOperateAService(t *testing.T) {
 	expect("queue discard"+q, "[12] .*give either all")
 	expect("queue discard -key other"+q, "0 discarded 0 dead letters of q$")
 	expect("queue redrive"+q, "0 redrove 1 dead letter to q$")
-	expect("queue configure -dead-letter="+q, "0 name q depth 2 .* dead-letter - max-attempts 0 retry-delay 5s .* retries-for forever$")
+	expect("queue configure -dead-letter="+q, "0 name q depth 2 .* dead-letter - max-attempts 0 retry-delay 5s .* retries-for forever dead-letter-canceled false ")
 
 	expect("queue pause"+q, "0 paused q$")
 	expect("queues", `0 TOPIC .* t q \(paused\) 2 `)

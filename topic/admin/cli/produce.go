@@ -56,6 +56,7 @@ type producing struct {
 	partition   int64 // -1: any
 	input       api.Input
 	separator   string
+	headers     url.Values
 	atLeastOnce bool
 	stripCR     bool
 	acks        stele.Acks
@@ -82,6 +83,7 @@ type line struct {
 func runProduce(ctx context.Context, args []string, io console) error {
 	f := newFlags("produce", produceAbout, io)
 	p := producing{
+		headers:  url.Values{},
 		maxBytes: batchBytes,
 		warn:     func(text string) { fmt.Fprintf(io.err, "%s produce: %s\n", io.name, text) },
 	}
@@ -91,6 +93,7 @@ func runProduce(ctx context.Context, args []string, io console) error {
 		"`form` of the input: lines for a value on each line, or json for records as consume -json prints them")
 	f.StringVar(&p.separator, "key-separator", "",
 		"use the text before the first `separator` in each line as the key; \\t means a tab (default: no keys)")
+	f.Func("header", "give every record the header `name=value`, in place of its own with that name; can be repeated", p.addHeader)
 	f.BoolVar(&p.atLeastOnce, "at-least-once", false, "resend lines whose outcome is unknown, which can create duplicates")
 	f.BoolVar(&p.stripCR, "strip-cr", true, "remove a carriage return from the end of each line; for binary lines, pass -strip-cr=false")
 	acks := f.String("acks", "quorum", "acknowledgement `level`: quorum, leader or none; leader and none can lose records")
@@ -133,6 +136,18 @@ func runProduce(ctx context.Context, args []string, io console) error {
 		}
 		return cmp.Or(err, f.show(map[string]int64{"records": p.acked, "bytes": p.bytes, "repeated": p.repeats}, "%s", text))
 	})
+}
+
+// addHeader parses a value of -header.
+func (p *producing) addHeader(text string) error {
+	name, value, ok := strings.Cut(text, "=")
+	if !ok {
+		return errors.New("want NAME=VALUE")
+	}
+
+	p.headers.Add(name, value)
+	_, err := api.ParseHeaders(p.headers.Encode())
+	return err
 }
 
 // written says which lines need not be sent again.
@@ -449,6 +464,9 @@ func (p *producing) request(ctx context.Context, batch []line) (results []api.Re
 	}
 	if p.separator != "" {
 		q.Set("key-separator", p.separator)
+	}
+	if len(p.headers) > 0 {
+		q.Set("headers", p.headers.Encode())
 	}
 	if p.acks != stele.AcksQuorum {
 		q.Set("acks", p.acks.String())

@@ -33,7 +33,8 @@ func TestQueuesPrintColumnsAndLinesInOrder(t *testing.T) {
 		names = append(names, strings.Fields(line)[0])
 	}
 	const lines = "name depth leased delayed failed oldest-age acked dead-lettered removed canceled paused waiting-letters " +
-		"visibility dead-letter max-attempts retry-delay max-retry-delay handler-timeout delete-finished retries-for"
+		"visibility dead-letter max-attempts retry-delay max-retry-delay handler-timeout delete-finished retries-for " +
+		"dead-letter-canceled tenant-header priority-header order-by-key concurrency tenant-concurrency rate tenant-rate"
 	require.Equal(t, lines, strings.Join(names, " "))
 }
 

@@ -143,6 +143,15 @@ func TestEverySettingOfAQueueReachesEnsureAndTheCommand(t *testing.T) {
 		"MaxRetryDelay":  {"max-retry-delay", 2 * time.Hour, 3 * time.Hour, false},
 		"Timeout":        {"handler-timeout", 4 * time.Hour, 5 * time.Hour, false},
 		"DeleteFinished": {"delete-finished", true, false, false},
+
+		"DeadLetterCanceled": {"dead-letter-canceled", true, false, false},
+		"TenantHeader":       {"tenant-header", "tenant", "customer", false},
+		"PriorityHeader":     {"priority-header", "priority", "urgency", false},
+		"OrderByKey":         {"order-by-key", true, false, false},
+		"Concurrency":        {"concurrency", 10, 20, false},
+		"TenantConcurrency":  {"tenant-concurrency", 4, 5, false},
+		"Rate":               {"rate", 100, 200, false},
+		"TenantRate":         {"tenant-rate", 0.5, 1.5, false},
 	}
 	check := func(name string, pick func(setting) any) {
 		c, flags := settingsOf[stele.QueueConfig](t, table, pick)

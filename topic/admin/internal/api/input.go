@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
+	"net/url"
 	"slices"
 	"time"
 
@@ -29,6 +31,25 @@ func (in Input) Check(separator string) error {
 		return errors.New("key-separator does not go with JSON input, whose records have their keys")
 	}
 	return nil
+}
+
+// These bound the headers that a request adds, because each of its records gets them.
+const maxHeaders, maxHeadersBytes = 16, 4 << 10
+
+// ParseHeaders returns the headers in a text of the form of a URL's query, sorted by name.
+func ParseHeaders(query string) (all []stele.Header, _ error) {
+	values, err := url.ParseQuery(query)
+	if err != nil || len(values) > maxHeaders || len(query) > maxHeadersBytes {
+		return nil, fmt.Errorf("headers: want up to %d of the form NAME=VALUE, in %d percent-encoded bytes", maxHeaders, maxHeadersBytes)
+	}
+
+	for _, name := range slices.Sorted(maps.Keys(values)) {
+		if name == "" || len(values[name]) > 1 {
+			return nil, fmt.Errorf("header %.80q: want a name that is not empty, and each name once", name)
+		}
+		all = append(all, stele.Header{Key: name, Value: []byte(values.Get(name))})
+	}
+	return all, nil
 }
 
 // byteOrderMark begins a file that Windows has saved, and so any line of files that were concatenated.

@@ -96,7 +96,15 @@ func (p *page) queue() {
 		p.load("listDeadLetters", append(p.from("topic", "queue", "all", "key", "error"), p.paging()...)...)
 	} else {
 		p.Query.Set("state", cmp.Or(state, string(stele.JobWaiting)))
-		p.load("listJobs", append(p.from("topic", "queue", "state", "key"), p.paging()...)...)
+		p.load("listJobs", append(p.from("topic", "queue", "state", "key", "tenant", "quoted-tenant"), p.paging()...)...)
+	}
+	if p.Query.Get("offset") != "" {
+		p.load("explainJob", p.from("topic", "queue", "partition", "offset")...)
+	}
+
+	p.loading.Wait()
+	if q, _ := p.Parts["describeQueue"].Data.(api.Queue); q.TenantHeader != "" {
+		p.load("listTenants", p.from("topic", "queue")...)
 	}
 }
 

@@ -18,23 +18,24 @@ import (
 func controlOps() []declaration {
 	return []declaration{
 		// Queues.
-		unary("pauseQueue", "POST "+queuePath+"/pause", Change, controlling((*stele.Queue).Pause),
-			"stop a queue from handing out jobs\nLeased jobs can finish, and producers are not affected.").
-			command("queue pause", func(w io.Writer, in queueRef, _ empty) {
-				fmt.Fprintf(w, "paused %s\n", in.Queue)
+		unary("pauseQueue", "POST "+queuePath+"/pause", Change, controlling((*stele.Queue).Pause, (*stele.Queue).PauseTenant),
+			"stop a queue from handing out jobs, or those of one tenant\nLeased jobs can finish, and producers are not affected.").
+			command("queue pause", func(w io.Writer, in tenantIn, _ api.WithNote) {
+				fmt.Fprintf(w, "paused %s\n", in.subject())
 			}).op().needs(auth.Alter).form(queuePage),
-		unary("resumeQueue", "POST "+queuePath+"/resume", Change, controlling((*stele.Queue).Resume), "resume a paused queue").
-			command("queue resume", func(w io.Writer, in queueRef, _ empty) {
-				fmt.Fprintf(w, "resumed %s\n", in.Queue)
+		unary("resumeQueue", "POST "+queuePath+"/resume", Change, controlling((*stele.Queue).Resume, (*stele.Queue).ResumeTenant),
+			"resume a paused queue or tenant\nThe pause of a queue and those of its tenants are separate.").
+			command("queue resume", func(w io.Writer, in tenantIn, _ api.WithNote) {
+				fmt.Fprintf(w, "resumed %s\n", in.subject())
 			}).op().needs(auth.Alter).form(queuePage),
 		unary("snoozeJobs", "POST "+queuePath+"/snooze", Change, delaying((*stele.Queue).Snooze),
 			"delay leased jobs without using up an attempt").
 			command("queue snooze", nil).op().needs(auth.Read),
 		unary("cancelJob", "POST "+queuePath+"/cancel", Change, (*Server).cancelJob,
-			"drop a waiting, leased or delayed job\nIt is not dead-lettered. A running handler is interrupted when it next extends its lease.").
-			effect((*Server).cancelJobEffect).command("queue cancel", func(w io.Writer, in cancelJobIn, _ empty) {
-			fmt.Fprintf(w, "canceled job %d/%d of %s\n", *in.Partition, *in.Offset, in.Queue)
-		}).op().confirm("queue").needs(auth.Alter).form(queuePage),
+			"drop one unfinished job, or all of one tenant\nGive a partition and an offset, or a tenant. The jobs are dead-lettered only if the "+
+				"queue has dead-letter-canceled. A running handler is interrupted when it next extends its lease.").
+			effect((*Server).cancelJobEffect).command("queue cancel", printCanceled).
+			op().confirm("queue").needs(auth.Alter).form(queuePage),
 
 		// Schedulers.
 		unary("addScheduled", "POST /schedules/{store}/entry", Change, (*Server).addScheduled,
@@ -61,28 +62,66 @@ func controlOps() []declaration {
 	}
 }
 
-func controlling(control func(*stele.Queue, context.Context) error) func(*Server, context.Context, queueRef) (empty, error) {
-	return func(s *Server, ctx context.Context, in queueRef) (empty, error) {
-		return s.withQueue(ctx, in, func(q *stele.Queue) error { return control(q, ctx) })
+func controlling(
+	whole func(*stele.Queue, context.Context) error,
+	tenant func(*stele.Queue, context.Context, string) error,
+) func(*Server, context.Context, tenantIn) (api.WithNote, error) {
+	return func(s *Server, ctx context.Context, in tenantIn) (out api.WithNote, _ error) {
+		q, err := s.openForTenant(ctx, in)
+		if err != nil {
+			return out, err
+		}
+		if in.tenant() == nil {
+			return out, whole(q, ctx)
+		}
+
+		if jobs, _ := countJobs(ctx, q, *in.tenant()); jobs.N == 0 && !jobs.AtLeast { // only the note needs the count
+			out.Note = noteNoJobs
+		}
+		return out, tenant(q, ctx, *in.tenant())
 	}
 }
 
 var errNoJob = &requestError{http.StatusNotFound, stele.OutcomeRefused, "the queue has no such job, or is already done with it"}
 
 type cancelJobIn struct {
-	queueRef
-	Partition *uint32       `param:"partition,required" help:"<number> of the job's partition"`
-	Offset    *stele.Offset `param:"offset,required" help:"<offset> of the job"`
+	tenantIn
+	Partition *uint32       `param:"partition" help:"<number> of the partition of one job"`
+	Offset    *stele.Offset `param:"offset" help:"<offset> of that job"`
 }
 
-func (s *Server) cancelJob(ctx context.Context, in cancelJobIn) (empty, error) {
-	return s.withQueue(ctx, in.queueRef, func(q *stele.Queue) error {
-		canceled, err := q.Cancel(ctx, *in.Partition, *in.Offset)
-		if err == nil && !canceled {
-			return errNoJob
-		}
-		return err
-	})
+// openToCancel opens a queue, if the input selects either one job or one tenant.
+func (s *Server) openToCancel(ctx context.Context, in cancelJobIn) (*stele.Queue, error) {
+	one := in.tenant() == nil
+	if one != (in.Partition != nil) || one != (in.Offset != nil) {
+		return nil, badRequest("give partition and offset for one job, or tenant for all jobs of a tenant")
+	}
+	return s.openForTenant(ctx, in.tenantIn)
+}
+
+func (s *Server) cancelJob(ctx context.Context, in cancelJobIn) (out api.Canceled, _ error) {
+	q, err := s.openToCancel(ctx, in)
+	if err != nil {
+		return out, err
+	}
+	if in.tenant() != nil {
+		out.Jobs, err = q.CancelTenant(ctx, *in.tenant())
+		return out, err
+	}
+
+	canceled, err := q.Cancel(ctx, *in.Partition, *in.Offset)
+	if err == nil && !canceled {
+		return out, errNoJob
+	}
+	return api.Canceled{Jobs: 1}, err
+}
+
+func printCanceled(w io.Writer, in cancelJobIn, c api.Canceled) {
+	if in.Offset != nil {
+		fmt.Fprintf(w, "canceled job %d/%d of %s\n", *in.Partition, *in.Offset, in.Queue)
+	} else {
+		fmt.Fprintf(w, "canceled %s of %s\n", api.Plural(c.Jobs, "job", "jobs"), in.subject())
+	}
 }
 
 type addScheduledIn struct {

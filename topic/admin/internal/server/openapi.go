@@ -123,11 +123,13 @@ func (s schemas) operation(o *Op) object {
 	return op
 }
 
-// Kind returns the JSON type of a parameter: boolean, integer or string.
+// Kind returns the JSON type of a parameter: boolean, integer, number or string.
 func (p *Param) Kind() string {
 	switch k := p.Type.Kind(); {
 	case k == reflect.Bool:
 		return "boolean"
+	case k == reflect.Float64:
+		return "number"
 	case k >= reflect.Int && k <= reflect.Uint64 && p.Type != reflect.TypeFor[time.Duration]() && p.Type != reflect.TypeFor[Bytes]():
 		return "integer"
 	}
@@ -149,6 +151,8 @@ func (s schemas) of(t reflect.Type) object {
 		return object{"type": "string", "contentEncoding": "base64"}
 	case k == reflect.Bool:
 		return object{"type": "boolean"}
+	case k == reflect.Float64:
+		return object{"type": "number", "format": "double"}
 	case k == reflect.Slice:
 		return object{"type": "array", "items": s.of(t.Elem())}
 	case k != reflect.Struct:

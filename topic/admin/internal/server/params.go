@@ -28,8 +28,8 @@ import (
 //	flag    its name on the command line, if that differs
 //	max     the limit of an integer
 //
-// The field is a string, bool, integer, time.Duration, Bytes or encoding.TextUnmarshaler, or a
-// pointer to one, which stays nil if the parameter is absent.
+// The field is a string, bool, integer, float64, time.Duration, Bytes or encoding.TextUnmarshaler,
+// or a pointer to one, which stays nil if the parameter is absent.
 type Param struct {
 	Name, Flag, Help string
 	InPath, Required bool
@@ -142,6 +142,10 @@ func (p *Param) set(field reflect.Value, text string) (err error) {
 	case *bool:
 		if *v, err = strconv.ParseBool(text); err != nil {
 			return want("true or false")
+		}
+	case *float64:
+		if *v, err = strconv.ParseFloat(text, 64); err != nil || !(*v >= 0) { // which NaN is not
+			return want("a number such as 100 or 0.5")
 		}
 	case *time.Duration:
 		if *v, err = units.ParseDuration(text); err != nil || *v < 0 {

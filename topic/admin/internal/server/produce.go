@@ -11,6 +11,7 @@ import (
 	"sync"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/headers"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/admin/internal/api"
 )
@@ -21,6 +22,7 @@ type produceIn struct {
 	Separator string  `param:"key-separator,empty" help:"what is before the first <separator> of a line is its key"`
 	Input     string  `param:"input" help:"<form> of each line: lines (default) for a value, or json for a record as consume sends it, which may span lines"`
 	Acks      string  `param:"acks" help:"acknowledgement <level>: quorum (default), leader or none"`
+	Headers   string  `param:"headers,private" help:"<headers> for every record, encoded like a query, as in a=1&b=2; they replace a record's own of the same names"`
 }
 
 // produce appends the records of the body, and says of each what became of it.
@@ -28,6 +30,10 @@ type produceIn struct {
 // none, means unknown.
 func (s *Server) produce(ctx context.Context, w http.ResponseWriter, r *http.Request, in produceIn) error {
 	acks, err := api.ParseAcks(in.Acks)
+	if err != nil {
+		return badRequest("%v", err)
+	}
+	added, err := api.ParseHeaders(in.Headers)
 	if err != nil {
 		return badRequest("%v", err)
 	}
@@ -54,6 +60,9 @@ func (s *Server) produce(ctx context.Context, w http.ResponseWriter, r *http.Req
 	records, keyed, err := in.recordsOf(body)
 	if err != nil {
 		return err
+	}
+	for i := 0; added != nil && i < len(records); i++ {
+		records[i].Headers = headers.Set(records[i].Headers, added...)
 	}
 	name := in.Topic
 

@@ -34,6 +34,15 @@ type (
 		MaxRetryDelay  *time.Duration `param:"max-retry-delay" help:"longest <duration> before a retry"`
 		Timeout        *time.Duration `param:"handler-timeout" help:"longest <duration> of one call of a handler; 0 means an hour, or the visibility if that is longer"`
 		DeleteFinished *bool          `param:"delete-finished" help:"delete records from the topic once all its queues have finished their jobs"`
+
+		DeadLetterCanceled *bool    `param:"dead-letter-canceled" help:"also copy canceled jobs to the dead-letter topic"`
+		TenantHeader       *string  `param:"tenant-header,empty" help:"<name> of the header with a job's tenant; tenants take turns (default none)"`
+		PriorityHeader     *string  `param:"priority-header,empty" help:"<name> of the header with a job's priority, from 1, the first, to 5 (default none)"`
+		OrderByKey         *bool    `param:"order-by-key" help:"run a tenant's jobs with the same key one at a time, in order"`
+		Concurrency        *int     `param:"concurrency" max:"2147483647" help:"largest <number> of leased jobs in the cluster; 0 means no limit"`
+		TenantConcurrency  *int     `param:"tenant-concurrency" max:"2147483647" help:"largest <number> of leased jobs of each tenant; 0 means no limit"`
+		Rate               *float64 `param:"rate" help:"largest <number> of deliveries per second in the cluster, such as 100 or 0.5; 0 means no limit"`
+		TenantRate         *float64 `param:"tenant-rate" help:"largest <number> of deliveries per second of each tenant; 0 means no limit"`
 	}
 )
 
