@@ -74,9 +74,6 @@ func (s *Store) Once(ctx context.Context, job Job, step string, f func(ctx conte
 // OnceEach is like a call of [Store.Once] for each record in order, but makes as few commits as their limits allow. It is
 // meant for the result of Consumer.Poll. Each call of f sees the ops of the calls before it.
 //
-// If its reads take round trips, as on a client, OnceEach also calls f just to learn their keys, which it then reads
-// together. A read in such a call fails with the outcome Retry, and the result of f is ignored.
-//
 // It stops at the first record that fails, and returns a *group.RecordError that names the record and wraps the cause. All
 // records before that one are done. It is safe to call OnceEach again with the same records. Do so, or close the consumer,
 // because another Poll would pass over the remaining records.
@@ -186,13 +183,7 @@ func (s *Store) commitTogether(ctx context.Context, tasks []task) (refused bool,
 
 		marks := make([]kvstate.Mark, 0, len(tasks))
 		var earlier batchWrites
-		prefetched := false
-		for i, t := range tasks {
-			if rest := tasks[i:]; !prefetched && len(rest) >= requestsBeforeProbe && tx.waitsForReads() {
-				tx.prefetch(ctx, rest)
-				prefetched = true
-			}
-
+		for _, t := range tasks {
 			var counts bool
 			if counts, refusal = s.runTask(ctx, tx, t); refusal == nil && !earlier.add(tx) {
 				refusal = errDivide

@@ -23,17 +23,15 @@ const maxHeldBytes = 64 << 20
 // After any error of its methods except [ErrNotFound] and an *AddError, the transaction commits nothing, even if
 // the function ignores the error. Its methods then return that error again.
 type Tx struct {
-	store   *Store
-	token   uint32 // of the transaction's claim in the lines of hot keys, or 0
-	near    bool   // its reads may be stale
-	probing bool   // its reads send no requests; see prefetch.go
+	store    *Store
+	token    uint32   // of the transaction's claim in the lines of hot keys, or 0
+	near     bool     // its reads may be stale
+	snapshot snapshot // is read in place of the store
 
 	// mu guards the other fields. It is not held during requests. They do not change once ended is set.
 	mu    sync.Mutex
 	ended bool
 	err   error // the first, after which nothing is committed
-
-	snapshot snapshot // is read in place of the store
 
 	ops    []Op
 	writes map[string][]kvstate.Op // for each key, the ops from its last Put or Delete on

@@ -118,9 +118,6 @@ func (tx *Tx) fetchKeys(ctx context.Context, keys []string) ([]kvstate.Item, Rev
 	if len(keys) == 0 {
 		return nil, 0, nil
 	}
-	if tx.probing {
-		return nil, 0, notFetched{keys}
-	}
 	defer tx.timed(&tx.reading)()
 
 	// A single key can share a request with the reads of other callers.

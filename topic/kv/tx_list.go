@@ -98,10 +98,6 @@ func (tx *Tx) knownPageLocked(q kvstate.Request) (kvstate.Response, bool) {
 
 // fetchPage is like fetchKeys for a listing.
 func (tx *Tx) fetchPage(ctx context.Context, q kvstate.Request) (kvstate.Response, error) {
-	if tx.probing {
-		return kvstate.Response{}, notFetched{}
-	}
-
 	r, err := tx.store.readPage(ctx, q, stores.Read{Stale: tx.near})
 	if claimed := r.Index > 0; err == nil && claimed {
 		if err = tx.awaitLines(ctx, []string{q.Line()}); err == nil {
