@@ -34,6 +34,7 @@ func text(ctx context.Context, tx *kv.Tx, key string) string {
 
 func TestARunOnStaleReadsNeverCounts(t *testing.T) {
 	withFollower(t, func(s *service, follower user, cut func()) {
+		s.store.put("other", "present")
 		reads := map[string]func(context.Context, *kv.Tx) string{
 			"Get": func(ctx context.Context, tx *kv.Tx) string { return text(ctx, tx, "key") },
 			"GetMany": func(ctx context.Context, tx *kv.Tx) string {
@@ -87,6 +88,24 @@ func TestARunOnStaleReadsNeverCounts(t *testing.T) {
 			check("Get", mistake, once)
 		}
 		s.Empty(s.store.all("wrong"))
+	})
+}
+
+func TestNoRunMissesAKeyThatWasCreatedBeforeItsCall(t *testing.T) {
+	withFollower(t, func(s *service, follower user, cut func()) {
+		cut()
+		s.store.put("key", "new")
+		time.AfterFunc(100*time.Millisecond, s.Heal)
+
+		created := false
+		s.OK(follower.Transact(s.Ctx, func(ctx context.Context, tx *kv.Tx) error {
+			if _, err := tx.Get(ctx, "key"); !errors.Is(err, kv.ErrNotFound) {
+				return err
+			}
+			created = true
+			return tx.Add(kv.Put("key", nil))
+		}))
+		s.False(created)
 	})
 }
 

@@ -26,6 +26,7 @@ type Tx struct {
 	store    *Store
 	token    uint32   // of the transaction's claim in the lines of hot keys, or 0
 	near     bool     // its reads may be stale
+	direct   bool     // those of keys are not; see directRuns
 	snapshot snapshot // is read in place of the store
 
 	// mu guards the other fields. It is not held during requests. They do not change once ended is set.

@@ -120,9 +120,32 @@ func (tx *Tx) fetchKeys(ctx context.Context, keys []string) ([]kvstate.Item, Rev
 	}
 	defer tx.timed(&tx.reading)()
 
+	// A key that another node has just created would otherwise be missing for a moment, as the row of a job that has just
+	// arrived. A function often notes that outside the transaction, in a variable that its next run does not reset.
+	stale := tx.near && !tx.direct
+	items, revision, err := tx.requestKeys(ctx, keys, stale)
+	if err != nil || !slices.ContainsFunc(items, func(it kvstate.Item) bool { return it.Revision == 0 }) {
+		return items, revision, err
+	}
+
+	if !tx.store.handle.Local() {
+		tx.store.directRuns.Store(directRuns)
+	}
+	if stale {
+		return tx.requestKeys(ctx, keys, false)
+	}
+	return items, revision, nil
+}
+
+// directRuns is for how many transactions a node without a copy of the store skips the stale read, after one that has read an
+// absent key. Each transaction that creates a key would otherwise wait for both reads.
+const directRuns = 16
+
+// requestKeys is fetchKeys with one kind of read.
+func (tx *Tx) requestKeys(ctx context.Context, keys []string, stale bool) ([]kvstate.Item, Revision, error) {
 	// A single key can share a request with the reads of other callers.
 	if len(keys) == 1 {
-		item, err := tx.store.getItem(ctx, keys[0], tx.near)
+		item, err := tx.store.getItem(ctx, keys[0], stale)
 		if err == nil && item.Claimed {
 			item, err = tx.awaitKey(ctx, keys[0])
 		}
@@ -130,7 +153,7 @@ func (tx *Tx) fetchKeys(ctx context.Context, keys []string) ([]kvstate.Item, Rev
 		return []kvstate.Item{item}, Revision(item.Revision), err
 	}
 
-	r, err := tx.store.readMany(ctx, keys, tx.near)
+	r, err := tx.store.readMany(ctx, keys, stale)
 	if tx.mayBeRefusedForStaleReads(err) { // the values may have shrunk, and no check will cover a read that has failed
 		r, err = tx.store.readMany(ctx, keys, false)
 	}
