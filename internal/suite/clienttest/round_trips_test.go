@@ -118,9 +118,10 @@ func (c *tripCounter) countStoreCalls() {
 		return err
 	})
 
-	transact := func(key string, ops ...kv.Op) error {
+	must(store.Commit(c.ctx, kv.Put("a", nil), kv.Put("b", nil), kv.Put("c", nil)))
+	transact := func(key, third string, ops ...kv.Op) error {
 		return errOf(store.Transact(c.ctx, func(ctx context.Context, tx *kv.Tx) error {
-			if _, err := tx.GetMany(ctx, key, key+"/b", key+"/c"); err != nil {
+			if _, err := tx.GetMany(ctx, "a", "b", third); err != nil {
 				return err
 			}
 			return tx.Add(append(ops, kv.Put(key, nil))...)
@@ -129,8 +130,9 @@ func (c *tripCounter) countStoreCalls() {
 	commit := func(key, topic string) error {
 		return errOf(store.Commit(c.ctx, kv.Put(key, nil), kv.Produce(topic, record(key))))
 	}
-	c.measure("A store's `Transact` with one `GetMany`", func(key string) error { return transact(key) })
-	c.measure("The same with a job", func(key string) error { return transact(key, kv.Produce("orders", record(key))) })
+	c.measure("A store's `Transact` with one `GetMany`", func(key string) error { return transact(key, "c") })
+	c.measure("The same with a job", func(key string) error { return transact(key, "c", kv.Produce("orders", record(key))) })
+	c.measure("A store's `Transact` that finds a key absent", func(key string) error { return transact(key, key) })
 	c.measure("`Commit` of a key and a job", func(key string) error { return commit(key, "orders") })
 
 	var waiting sync.Map // the channel of each job's caller
