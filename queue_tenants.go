@@ -30,7 +30,8 @@ func (q *Queue) PauseTenant(ctx context.Context, name string) error {
 	return q.engine().PauseTenant(ctx, name)
 }
 
-// ResumeTenant ends a tenant's pause, if there is one. Its errors are those of [Queue.PauseTenant].
+// ResumeTenant ends a tenant's pause, if there is one. If hundreds of its retries became due meanwhile, they can take up to
+// ten minutes more, unless you call RetryNow. Its errors are those of [Queue.PauseTenant].
 func (q *Queue) ResumeTenant(ctx context.Context, name string) error {
 	return q.engine().ResumeTenant(ctx, name)
 }

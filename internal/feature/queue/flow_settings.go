@@ -111,11 +111,11 @@ func (s *Service) CheckGrowth(ctx context.Context, topicName string, total uint3
 	if total <= 1 || s.check(ctx) != nil {
 		return nil
 	}
-	if err := s.env.Meta.Barrier(ctx); err != nil {
-		return unchanged(err)
-	}
 
 	t, err := s.topics.DescribeTopic(ctx, topicName)
+	if errors.Is(err, metastore.ErrTopicNotFound) && s.env.Meta.Barrier(ctx) == nil { // it may be new
+		t, err = s.topics.DescribeTopic(ctx, topicName)
+	}
 	if err != nil || t.State != metastore.TopicActive || len(t.Partitions) > 1 || s.env.Meta.ClusterVersion() < since.FlowControl {
 		return nil
 	}

@@ -128,5 +128,18 @@ func TestAClientAddsLimitsButChangesNone(t *testing.T) {
 			require.Equal(t, stele.QueueConfig{Visibility: 30 * time.Second, Timeout: time.Hour, Concurrency: 1}, f.status().Config)
 		}
 		f.take(10, 0)
+
+		f.ok(f.node.EnsureQueue(f.ctx, "tasks", "q", stele.QueueConfig{OrderByKey: true}))
+		require.True(t, f.status().Config.OrderByKey)
+	})
+}
+
+func TestAnOlderBuildEndsNoOrder(t *testing.T) {
+	feature.Run(t, 1, func(c *feature.Fixture) {
+		f := newFixture(c, c.Node(0), stele.TopicConfig{}, stele.QueueConfig{})
+		for _, cfg := range []stele.QueueConfig{{OrderByKey: true, Rate: 5}, {}, {Rate: 7}} {
+			f.ok(f.node.EnsureQueue(f.ctx, "tasks", "q", cfg))
+		}
+		require.Equal(t, stele.QueueConfig{Visibility: 30 * time.Second, OrderByKey: true, Rate: 7}, f.status().Config)
 	})
 }

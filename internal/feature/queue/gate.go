@@ -16,7 +16,7 @@ import (
 
 // A program may declare order or limits before its cluster can store them. Its workers would then run jobs out of order or
 // above a limit, so they wait. A member applies the settings as it does all declared ones. A client otherwise changes
-// no setting, but it adds these to a queue that has none, because there may be no member that declares the queue.
+// no setting, but it adds those of these that a queue lacks, because there may be no member that declares the queue.
 
 var errNotApplied = errors.New("this node has yet to apply them")
 
@@ -26,12 +26,19 @@ type gate struct {
 	open   func() // may be called repeatedly
 }
 
-// withMissing adds to the current configuration those declared settings of since.FlowControl of which it has none.
+// withMissing adds to the current configuration those declared settings of since.FlowControl that it lacks.
 func withMissing(current, declared Config) Config {
 	if declared.DeadLetterCanceled && current.DeadLetter != "" {
 		current.DeadLetterCanceled = true
 	}
-	return withFlow(current, cmp.Or(flowOf(current), flowOf(declared)))
+	current.TenantHeader = cmp.Or(current.TenantHeader, declared.TenantHeader)
+	current.PriorityHeader = cmp.Or(current.PriorityHeader, declared.PriorityHeader)
+	current.OrderByKey = current.OrderByKey || declared.OrderByKey
+	current.Concurrency = cmp.Or(current.Concurrency, declared.Concurrency)
+	current.TenantConcurrency = cmp.Or(current.TenantConcurrency, declared.TenantConcurrency)
+	current.Rate = cmp.Or(current.Rate, declared.Rate)
+	current.TenantRate = cmp.Or(current.TenantRate, declared.TenantRate)
+	return current
 }
 
 // AwaitSettings follows the declaration of a queue. If the queue lacks the declared settings that need since.FlowControl,
@@ -65,20 +72,21 @@ func (q *Queue) AwaitSettings(ctx context.Context, declared Config) (release fun
 // whyMissing returns why the workers must wait for declared settings, or nil. On a client, it tries to add them.
 func (q *Queue) whyMissing(ctx context.Context, declared Config) error {
 	env := &q.service.env
-	if err := env.Meta.Require(since.FlowControl); err != nil {
-		return err
-	}
-
 	ctx, cancel := clock.CancelAfter(ctx, env.CallTimeout)
 	defer cancel()
-	current, err := q.Config(ctx)
+
+	// The version comes first, because it decides whether the response has these settings.
+	tooOld := env.Meta.Require(since.FlowControl)
+	current, err := q.PeekConfig(ctx)
 	wanted := withMissing(current, declared)
 
-	switch {
+	switch n := q.service.knownPartitions(q.home); {
 	case refused(err), err == nil && wanted == current: // the workers get such an error themselves
 		return nil
-	case err != nil:
-		return err
+	case n > 1 && flowOf(declared) != (queuestate.Flow{}):
+		return errPartitions(n)
+	case tooOld != nil, err != nil:
+		return cmp.Or(tooOld, err)
 	case !env.Meta.IsClient():
 		return errNotApplied
 	}

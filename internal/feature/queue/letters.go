@@ -110,7 +110,7 @@ func (q *Queue) CountLetters(ctx context.Context) (n int, err error) {
 // Redrive implements stele.Queue.Redrive.
 func (q *Queue) Redrive(ctx context.Context) (n int, err error) {
 	defer q.annotate(&err, "redrive")
-	return q.settleAll(ctx, false, func(DeadLetter) bool { return true })
+	return q.settleAll(ctx, false, nil)
 }
 
 // RedriveIf implements stele.Queue.RedriveIf.

@@ -44,6 +44,8 @@ type mailbox struct {
 	targets []mailTarget    // by partition
 
 	stale bool // reads need not be linearizable
+
+	hasCanceled bool // the queue dead-letters canceled jobs
 }
 
 // A mailTarget is the ledger of a partition, within mailbox.window.
@@ -94,6 +96,8 @@ func (s *Service) newMailbox(t metastore.Topic, settings queuestate.Settings, so
 		of:      t.Name,
 		letters: topic.TopicPartition{Topic: settings.DeadLetter},
 		stream:  copystate.Stream{Source: source, Channel: name.Sum64() | copystate.Redrive},
+
+		hasCanceled: settings.DeadLetterCanceled,
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 	calls "github.com/stelelog/stele/internal/engine/request"
 	"github.com/stelelog/stele/internal/feature/deliver/deadletter"
 	"github.com/stelelog/stele/internal/feature/deliver/ident"
+	"github.com/stelelog/stele/internal/feature/queue/queuestate"
 	"github.com/stelelog/stele/internal/invalid"
 	"github.com/stelelog/stele/internal/network/netaddr"
 	"github.com/stelelog/stele/raftlog"
@@ -56,12 +57,16 @@ func (q *Queue) settleIf(ctx context.Context, discard bool, match func(DeadLette
 	return q.settleAll(ctx, discard, match)
 }
 
+// settleAll takes all letters but those of canceled jobs if match is nil.
 func (q *Queue) settleAll(ctx context.Context, discard bool, match func(DeadLetter) bool) (int, error) {
 	m, err := q.openMailbox(ctx, topic.FromStart())
 	if err != nil {
 		return 0, unchanged(err)
 	}
 	m.window.From = 0 // removed letters wait no more
+	if match == nil {
+		match = func(l DeadLetter) bool { return !(m.hasCanceled && l.Rejected && l.Error == queuestate.CanceledCause) }
+	}
 
 	n, err := m.settle(ctx, discard, match)
 	if n > 0 {

@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	// sweepEvery is the least interval between two sweeps that no caller has asked for.
+	// sweepEvery is the least interval between two visits of the whole index that no caller has asked for.
 	sweepEvery = time.Second
 	// crowdedFor is how long the retries must crowd the state before any are deferred. The pace of each tenant is known by then.
 	crowdedFor = time.Second
@@ -26,7 +26,7 @@ const (
 
 	// nearlyFull is the fraction of an index's memory or reach at which it is a problem.
 	nearlyFull = 0.75
-	// pinnedBytes is how much of the log a paused tenant may keep before that is a problem.
+	// pinnedBytes is how much of the log a job that waits may keep before that is a problem.
 	pinnedBytes = 32 << 20
 
 	// onDiskOnly, as flow.oldest, stands for a postponed job whose record the log has dropped.
@@ -36,11 +36,17 @@ const (
 // A tender is the goroutine of a flow. Its times are those of flow.now.
 type tender struct {
 	*server
-	flow             *flow
-	swept, surveyed  time.Duration
-	crowded          bool
-	crowdedSince     time.Duration
-	tooLarge, pinned *problem.Tracker
+	flow            *flow
+	swept, surveyed time.Duration
+	untidy          bool // the index has had something since the last sweep
+	crowded         bool
+	crowdedSince    time.Duration
+
+	// The log has had copied bytes of deferred jobs since the queue's first record in it has been first.
+	first  storage.Offset
+	copied int64
+
+	tooLarge, pinned, held *problem.Tracker
 }
 
 // tend indexes the backlog and then each new record, and ends the workers' polls when jobs can be leased.
@@ -50,7 +56,9 @@ func (s *server) tend(ctx context.Context, f *flow) {
 		flow:     f,
 		tooLarge: s.env.Problems.Track(problem.BacklogTooLarge),
 		pinned:   s.env.Problems.Track(problem.TenantPaused),
+		held:     s.env.Problems.Track(problem.JobHoldsLog),
 	}
+	defer t.held.End()
 	defer t.tooLarge.End()
 	defer t.pinned.End()
 
@@ -82,14 +90,25 @@ func (t *tender) pass(ctx context.Context) (wait time.Duration) {
 	var idle bool
 	t.viewFlow(f, func(st *queuestate.State, q *queuestate.Queue) {
 		now := f.now()
-		if q.Canceled+q.Removed != f.swept && now-t.swept >= sweepEvery {
+		if now-t.swept >= sweepEvery {
 			t.swept = now
 			f.sweep(q)
+			f.index.Release(now)
+			t.untidy = f.index.Bytes() > 0
+			if before := f.counted; t.indexes.account(f) < 1 && f.counted < before {
+				nudge(f.recheck) // the scan may go on
+			}
+		} else {
+			t.untidy = t.untidy || f.index.Bytes() > 0
 		}
-		f.index.Release()
 
 		if f.usable() && t.isClogged(st, q, now) {
-			surplus = f.index.Surplus(q, now)
+			ready, _, _ := q.Waiting()
+			surplus = f.index.Surplus(q, ready > maxReturned, now)
+			for _, item := range surplus {
+				_, body := q.Place(item.Offset)
+				t.copied += int64(len(body))
+			}
 		}
 
 		if wait = f.index.Wake(now); f.index.Available(q, nil, now) > 0 {
@@ -97,7 +116,7 @@ func (t *tender) pass(ctx context.Context) (wait time.Duration) {
 		}
 
 		// A sweep, a deferral, a survey or another queue's memory may be due without any change.
-		if idle = q.Counts(end).Depth == 0 && q.Canceled+q.Removed == f.swept; !idle && (wait == 0 || wait > time.Second) {
+		if idle = q.Counts(end).Depth == 0; (!idle || t.untidy) && (wait == 0 || wait > time.Second) {
 			wait = time.Second
 		}
 	})
@@ -114,6 +133,7 @@ func (t *tender) pass(ctx context.Context) (wait time.Duration) {
 		t.surveyed = now
 		t.tooLarge.End()
 		t.pinned.End()
+		t.held.End()
 		f.oldest.Store(0)
 	case now-t.surveyed >= surveyEvery:
 		t.surveyed = now
@@ -151,20 +171,33 @@ func (t *tender) survey() {
 	}
 
 	var (
-		memory, reach float64
-		unread        storage.Offset
-		first         storage.Offset // that the queue needs in the log
-		pinned        int64
-		paused        []string
-		unexcused     = ext.NoHold
+		memory, reach   float64
+		unread          storage.Offset
+		first           storage.Offset // that keeps the log
+		later, finished int64          // bytes that follow it
+		paused          []string
+		unexcused       = ext.NoHold
 	)
 	t.viewFlow(f, func(st *queuestate.State, q *queuestate.Queue) {
 		memory = t.indexes.account(f)
 		reach = st.ReachUsed(q, end)
 		unread = max(end-f.scanned, 0)
 
-		first = q.Oldest()
-		pinned = int64(end-first) * (f.readBytes / max(f.readRecords, 1))
+		// The jobs before one that was passed over are not postponed, because that would free nothing.
+		passed := q.Undelivered(0) < q.Next()
+		if first = q.Oldest(); passed {
+			first = q.Undelivered(0)
+		}
+		if first != t.first {
+			t.first = first
+			t.copied = 0
+		}
+
+		size := f.readBytes / max(f.readRecords, 1)
+		later = int64(end-first)*size + t.copied
+		if q.DeleteFinished && passed {
+			finished = later - int64(q.Counts(end).Depth-q.OnDisk())*size
+		}
 		paused = slices.Clone(q.PausedTenants())
 		if hasExcuses(q) {
 			unexcused = f.index.OldestUnexcused(f.now())
@@ -180,10 +213,17 @@ func (t *tender) survey() {
 	}
 
 	// The detail has no tenant's name, because that is part of a record, which not all who see problems may read.
-	if len(paused) > 0 && pinned >= pinnedBytes && t.belongsTo(first, paused) {
-		t.pinned.Fail(subject, fmt.Errorf("its job at offset %d keeps about %d MiB of later records", first, pinned>>20))
-	} else {
+	keeps := fmt.Errorf("the job at offset %d keeps about %d MiB in the log", first, later>>20)
+	switch {
+	case len(paused) > 0 && later >= pinnedBytes && t.belongsTo(first, paused):
+		t.pinned.Fail(subject, keeps)
+		t.held.End()
+	case finished >= pinnedBytes:
 		t.pinned.End()
+		t.held.Fail(subject, keeps)
+	default:
+		t.pinned.End()
+		t.held.End()
 	}
 
 	var stamp int64

@@ -105,6 +105,12 @@ func TestACanceledJobOfAPlainQueueBecomesADeadLetterOnRequest(t *testing.T) {
 		for _, letter := range collect(f, f.q.DeadLetters(f.ctx, stele.FromStart())) {
 			require.Equal(t, "canceled", letter.Error)
 		}
+
+		n, err := f.q.Redrive(f.ctx)
+		require.NoError(t, err)
+		require.Zero(t, n)
+		f.ok(f.q.RedriveLetter(f.ctx, 0))
+		require.EqualValues(t, 2, f.drained().Acked)
 	})
 }
 

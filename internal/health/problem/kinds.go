@@ -116,6 +116,7 @@ var sections = []struct {
 		JobsFailing,
 		QueueSettingsAwaited,
 		TenantPaused,
+		JobHoldsLog,
 		BacklogTooLarge,
 		QueueHasPartitions,
 		DeadLettersWaiting,

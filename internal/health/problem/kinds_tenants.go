@@ -18,6 +18,13 @@ var (
 		Advice: "Find the tenant with `stele queue tenants -topic {topic} -name {queue}`. " +
 			"Then run `stele queue resume` or `stele queue cancel` with `-tenant` and its name.",
 	}
+	JobHoldsLog = &Kind{
+		Code:  "job_holds_log",
+		After: 10 * time.Minute,
+		Title: "A job that waits in queue {queue} keeps {topic} from deleting the finished jobs after it",
+		Advice: "Run `stele queue explain -topic {topic} -name {queue}` with `-offset` and the job's offset from the detail. " +
+			"Then raise the limit that it names, or retry or cancel the job that has its key.",
+	}
 	BacklogTooLarge = &Kind{
 		Code:  "backlog_too_large",
 		After: time.Minute,

@@ -25,6 +25,13 @@ func tenantsQueue(f *feature.Fixture) *stele.Queue {
 	return q
 }
 
+// largeJob returns 900 KiB that cannot be compressed.
+func largeJob() stele.Record {
+	job := stele.Record{Value: make([]byte, 900<<10)}
+	_, _ = rand.NewChaCha8([32]byte{}).Read(job.Value) // it cannot fail
+	return job
+}
+
 var tenantDrills = []drill{
 	{
 		code:    "queue_settings_awaited",
@@ -54,9 +61,7 @@ var tenantDrills = []drill{
 			q := tenantsQueue(f)
 			require.NoError(t, q.PauseTenant(f.Ctx, ""))
 
-			job := stele.Record{Value: make([]byte, 900<<10)}
-			random := rand.NewChaCha8([32]byte{})
-			_, _ = random.Read(job.Value) // so that it is not compressed
+			job := largeJob()
 			for i := range 40 {
 				if i == 30 { // the opposite: a pause that keeps little is no problem
 					time.Sleep(time.Minute)
@@ -67,6 +72,36 @@ var tenantDrills = []drill{
 				f.Write("t", 0, job)
 			}
 			return f.Node(0), func() { f.OK(q.CancelTenant(f.Ctx, "")) }
+		},
+	},
+	{
+		code:    "job_holds_log",
+		subject: stele.ProblemSubject{Topic: "t", Queue: "q"},
+		detail:  "offset 1",
+		longer:  10 * time.Minute,
+		cause: func(t *testing.T) (*stele.Node, func()) {
+			f := feature.Start(t, 1)
+			f.Allow(time.Hour)
+			q := tenantsQueue(f)
+			require.NoError(t, q.SetConfig(f.Ctx, stele.QueueConfig{OrderByKey: true, DeleteFinished: true}))
+			next := func() []stele.QueueMessage {
+				jobs, err := q.Receive(f.Ctx, 1)
+				require.NoError(t, err)
+				return jobs
+			}
+
+			f.Write("t", 0, stele.Record{Key: []byte("k")}, stele.Record{Key: []byte("k")})
+			require.NoError(t, q.Snooze(f.Ctx, 24*time.Hour, next()...))
+			job := largeJob()
+			for range 45 {
+				f.Write("t", 0, job)
+				require.NoError(t, q.Ack(f.Ctx, next()...))
+			}
+
+			return f.Node(0), func() {
+				f.OK(q.Cancel(f.Ctx, 0, 0))
+				require.NoError(t, q.Ack(f.Ctx, next()...))
+			}
 		},
 	},
 	{

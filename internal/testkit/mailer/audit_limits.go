@@ -90,7 +90,7 @@ func (a *audit) checkRate(rule string, started []Event, rate float64) {
 				count++
 			}
 
-			if float64(count) > rate*length.Seconds()+leadersInWindow*(1+rate/10) {
+			if float64(count) > rate*length.Seconds()+leadersInWindow*(1+rate/4) {
 				a.violations.Add(rule, "%d deliveries within %v of %s", count, length, stamp(from))
 				break
 			}

@@ -32,6 +32,11 @@ type Index struct {
 	flow    queuestate.Flow
 	paused  []string
 	limiter // of the queue
+	pace    pace
+	delayed int
+
+	// Workers have been taking jobs from busySince until lastStart. Both are 0 before the first.
+	busySince, lastStart time.Duration
 
 	tenants  map[string]*tenant
 	rings    [priorities]ring
@@ -58,7 +63,8 @@ type tenant struct {
 	pace           pace
 	name           string
 	lanes          [priorities]*lane
-	jobs, delayed  int
+	jobs           int
+	pausedAt       time.Duration
 	paused, asleep bool
 }
 
@@ -68,10 +74,20 @@ type lane struct {
 	rank           uint8 // its priority, from 0
 	retried        bool  // its last job was a retry; they alternate with new jobs
 	cursor         uint16
+	delayed        int32
 
 	fresh   fifo[entry]
 	freed   heap[uint64]         // keys, by the offsets of jobs that have joined the lane out of order
 	retries fifo[storage.Offset] // some may no longer be ready
+}
+
+func (t *tenant) delayed() (n int) {
+	for _, l := range t.lanes {
+		if l != nil {
+			n += int(l.delayed)
+		}
+	}
+	return n
 }
 
 func (l *lane) newJobs() int { return l.fresh.len() + len(l.freed) }
@@ -90,6 +106,7 @@ type follower struct {
 type job struct {
 	lane       *lane // nil if it is foreign
 	key        uint64
+	since      uint32 // when it started, or the index learned of it; in seconds
 	phase      phase
 	onDisk     bool
 	listed     bool // in lane.retries
@@ -137,9 +154,13 @@ func (x *Index) Configure(q *queuestate.Queue, now time.Duration) bool {
 
 	for _, t := range x.tenants {
 		t.adapt(x.tenantLimit(), now)
+		if !t.paused {
+			t.pausedAt = now
+		}
 		t.paused = x.isPaused(t.name)
 		t.asleep = false
 		x.offer(t, now)
+		x.forget(t, now) // its rate may be gone
 	}
 	return true
 }
@@ -260,7 +281,7 @@ func (x *Index) AddStarted(q *queuestate.Queue, label *Label, onDisk bool, now t
 		return
 	}
 
-	j := &job{lane: x.laneOf(label, now), key: label.key, onDisk: onDisk}
+	j := &job{lane: x.laneOf(label, now), key: label.key, since: uint32(now / time.Second), onDisk: onDisk}
 	x.started[label.Offset] = j
 	x.enter(j.lane, label.Offset, j.key)
 	x.follow(q, label.Offset, now)
@@ -327,7 +348,8 @@ func (x *Index) setPhase(j *job, to phase) {
 			x.running += n
 			j.lane.tenant.running += n
 		case delayed:
-			j.lane.tenant.delayed += n
+			x.delayed += n
+			j.lane.delayed += int32(n)
 		}
 	}
 
@@ -441,9 +463,13 @@ func (x *Index) sweepLane(l *lane, gone func(storage.Offset) bool, now time.Dura
 	l.retries.remove(func(o storage.Offset) bool { return !x.Has(o) })
 }
 
-// Release frees the memory that a past backlog has left in x. It takes constant time unless there is much to free.
-func (x *Index) Release() {
+// Release frees the memory that past jobs have left in x. It visits every tenant if they have a rate.
+func (x *Index) Release(now time.Duration) {
 	const worthwhile = 1 << 20
+
+	if x.flow.TenantRate > 0 || x.jobs == 0 {
+		x.forgetIdle(now)
+	}
 
 	size := x.Bytes()
 	if x.peakBytes = max(x.peakBytes, size); x.peakBytes < 4*size+worthwhile {

@@ -40,7 +40,7 @@ func (x *Index) Tenants(names []string, most int) (all queue.Tenants) {
 		if t := x.tenants[name]; t != nil {
 			described.Depth = int64(t.jobs)
 			described.Leased = int64(t.running)
-			described.Delayed = int64(t.delayed)
+			described.Delayed = int64(t.delayed())
 		}
 		all.List = append(all.List, described)
 	}
@@ -134,18 +134,20 @@ func (x *Index) Explain(label Label, unread bool, now time.Duration) queue.Expla
 	return queue.Explanation{Reason: reason}
 }
 
-// OldestUnexcused returns the lowest offset of a job whose tenant is neither paused nor held back by a rate, or
-// ext.NoHold. It visits every tenant and every started job.
+// startedGrace is for how long a job that has started is still excused. It may have waited for a rate for hours.
+const startedGrace = 10 * time.Minute
+
+// OldestUnexcused returns the lowest offset of a job that neither waits for a paused tenant nor for a rate, or ext.NoHold.
+// It visits every tenant and every started job.
 func (x *Index) OldestUnexcused(now time.Duration) storage.Offset {
 	oldest := ext.NoHold
-	if now < x.bound {
-		return oldest
-	}
-	excused := func(t *tenant) bool { return t.paused || now < t.bound }
+	excused := func(t *tenant) bool { return t.paused || now < t.bound || now < x.bound }
+	hasRate := x.flow.Rate > 0 || x.flow.TenantRate > 0
 
 	// A follower is behind a job with a lower offset.
 	for o, j := range x.started {
-		if j.lane != nil && !excused(j.lane.tenant) {
+		recent := hasRate && now-time.Duration(j.since)*time.Second < startedGrace
+		if j.lane != nil && !j.lane.tenant.paused && !recent {
 			oldest = min(oldest, o)
 		}
 	}

@@ -7,8 +7,8 @@ import (
 
 const (
 	// slack is how much of a late request a rate makes up for. It must exceed the time in which a worker learns of
-	// a job and asks for it. A burst has that much of the rate, and one more job.
-	slack = 100 * time.Millisecond
+	// a job, asks for it and gets it, which is four round trips. A burst has that much of the rate, and one more job.
+	slack = 250 * time.Millisecond
 	// boundFor is how long a limiter still counts as binding after it would allow a job.
 	boundFor = 2 * time.Second
 )
@@ -79,28 +79,17 @@ func (m *limiter) adapt(l limit, now time.Duration) {
 	m.bound = min(m.bound, m.due+boundFor)
 }
 
-// A pace counts the jobs that start in each second.
+// A pace counts the jobs that have started in the current second, and in the last before it that had any.
 type pace struct {
 	second        time.Duration
 	current, last uint32
 }
 
-func (p *pace) advance(now time.Duration) {
-	switch second := now.Truncate(time.Second); second - p.second {
-	case 0:
-	case time.Second:
-		*p = pace{second: second, last: p.current}
-	default:
-		*p = pace{second: second}
-	}
-}
-
 func (p *pace) count(now time.Duration) {
-	p.advance(now)
+	if second := now.Truncate(time.Second); second != p.second {
+		*p = pace{second: second, last: p.current}
+	}
 	p.current++
 }
 
-func (p *pace) perSecond(now time.Duration) int {
-	p.advance(now)
-	return int(max(p.current, p.last))
-}
+func (p *pace) perSecond() int { return int(max(p.current, p.last)) }

@@ -240,7 +240,7 @@ func TestOrderLimitsAndCountsHoldWhateverHappens(t *testing.T) {
 				case n < 96:
 					l.commit(queuestate.Op{Kind: queuestate.PauseTenant + queuestate.Kind(min(random.IntN(3), 1)), Cause: tenant()})
 				case n < 97:
-					l.commit(queuestate.Op{Kind: queuestate.Defer, Items: l.x.Surplus(l.q, l.now)})
+					l.commit(queuestate.Op{Kind: queuestate.Defer, Items: l.x.Surplus(l.q, true, l.now)})
 				default:
 					l.takeOver()
 				}
@@ -310,7 +310,7 @@ func (l *leader) drain() {
 }
 
 func TestAJobThatDoesNotFitKeepsItsTurnAndItsShareOfTheRate(t *testing.T) {
-	l := newLeader(t, queuestate.Flow{TenantHeader: "t", Rate: 100})
+	l := newLeader(t, queuestate.Flow{TenantHeader: "t", Rate: 40})
 	for i := range 20 {
 		l.produce(strconv.Itoa(i/10), 3, "")
 	}

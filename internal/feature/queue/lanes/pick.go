@@ -152,6 +152,12 @@ func (x *Index) Pick(q *queuestate.Queue, r Request, now time.Duration) (all []q
 }
 
 func (x *Index) start(l *lane, o storage.Offset, now time.Duration) {
+	if x.running == 0 && (x.lastStart == 0 || now-x.lastStart > boundFor) {
+		x.busySince = now
+	}
+	x.lastStart = max(now, 1)
+	x.pace.count(now)
+
 	x.setPhase(x.started[o], running)
 	x.spend(x.queueLimit(), now)
 	l.tenant.spend(x.tenantLimit(), now)
@@ -212,7 +218,7 @@ func (x *Index) takeNew(q *queuestate.Queue, l *lane, start storage.Offset, now 
 		case !q.IsUndelivered(e.offset) || e.offset < start:
 			x.finish(l, e.offset, e.key, now)
 		default:
-			x.started[e.offset] = &job{lane: l, key: e.key}
+			x.started[e.offset] = &job{lane: l, key: e.key, since: uint32(now / time.Second)}
 			return queuestate.Candidate{Offset: e.offset}, true
 		}
 	}

@@ -8,48 +8,63 @@ import (
 )
 
 // The state has a few thousand places for retries that are due, and postponed jobs return from disk in one line. The
-// retries of a tenant that is paused or at its limit could take all those places, and hold up everyone's. The leader
-// then defers them, so that they leave for the disk like any other delayed jobs.
+// retries of one lane could take all those places, and hold up everyone's jobs. The leader then defers them, so that they
+// leave for the disk like any other delayed jobs.
 
 const (
 	minDeferral = time.Second
 	maxDeferral = 10 * time.Minute
 
-	// The retries of a paused tenant return after pausedDeferral, at pausedPace a second.
-	pausedDeferral = time.Minute
-	pausedPace     = 100
+	// The retries of a paused tenant return at pausedPace a second, after as long as it has been paused, because each
+	// return copies them.
+	pausedPace        = 100
+	minPausedDeferral = 30 * time.Second
 	// followerPace is that of retries which wait for their key. Only those from before the queue had order do.
 	followerPace = 1000
 )
 
-// Surplus returns the ready retries that cannot start soon, as the items of a queuestate.Defer. A tenant keeps those
-// that it would start within a second, and the others return twice as fast as it takes them.
-func (x *Index) Surplus(q *queuestate.Queue, now time.Duration) (items []queuestate.Item) {
-	held := map[*tenant][]storage.Offset{}
+// Surplus returns the ready retries that cannot start soon, as the items of a queuestate.Defer. A lane keeps those that
+// could start within a second, and the others return twice as fast as that. full says that the state is short of room,
+// and not only the line from disk is blocked.
+func (x *Index) Surplus(q *queuestate.Queue, full bool, now time.Duration) (items []queuestate.Item) {
+	byLane := map[*lane][]storage.Offset{}
 	var followers []storage.Offset
 	for o := range q.Retries() {
 		switch j := x.started[o]; {
 		case j == nil || j.phase != ready:
-		case x.allowance(j.lane.tenant, now) == 0:
-			held[j.lane.tenant] = append(held[j.lane.tenant], o)
-		case !x.hasKey(o, j.key):
+		case x.hasKey(o, j.key):
+			byLane[j.lane] = append(byLane[j.lane], o)
+		default:
 			followers = append(followers, o)
 		}
 	}
 
+	// Without workers, nothing is held up, and their pace is unknown.
+	busy := x.lastStart != 0 && now-x.busySince >= time.Second && (x.running > 0 || now < x.bound)
+
 	items = spread(items, followers, minDeferral, len(x.started), followerPace)
-	for t, retries := range held {
-		all := t.delayed + len(retries)
-		if t.paused {
-			items = spread(items, retries, pausedDeferral, all, pausedPace)
+	for l, retries := range byLane {
+		t := l.tenant
+		all := int(l.delayed) + len(retries)
+
+		var perSecond int
+		switch {
+		case !full && x.delayed == int(l.delayed): // it holds up nobody
+			continue
+		case t.paused:
+			least := min(max(now-t.pausedAt, minPausedDeferral), maxDeferral/2)
+			items = spread(items, retries, least, max(all, int(least.Seconds())*pausedPace), pausedPace)
+			continue
+		case t.full(x.tenantLimit()):
+			perSecond = t.pace.perSecond()
+		case t.wait(now) > 0:
+			perSecond = int(x.flow.TenantRate)
+		case busy:
+			perSecond = x.pace.perSecond()
+		default:
 			continue
 		}
-
-		taken := max(t.pace.perSecond(now), int(x.flow.TenantRate))
-		if t.full(x.tenantLimit()) { // its rate may be far higher
-			taken = t.pace.perSecond(now)
-		}
-		items = spread(items, retries[min(taken, len(retries)):], minDeferral, all, max(2*taken, 1))
+		items = spread(items, retries[min(perSecond, len(retries)):], minDeferral, all, max(2*perSecond, 1))
 	}
 	return items
 }
