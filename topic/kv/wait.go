@@ -3,7 +3,6 @@ package kv
 import (
 	"context"
 	"fmt"
-	"slices"
 	"sync"
 	"time"
 
@@ -12,7 +11,6 @@ import (
 	"github.com/stelelog/stele/internal/feature/kv/kvstate"
 	"github.com/stelelog/stele/internal/feature/store/stores"
 	"github.com/stelelog/stele/internal/invalid"
-	"github.com/stelelog/stele/internal/pace"
 	"github.com/stelelog/stele/internal/since"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -22,21 +20,17 @@ const (
 	maxArrivalWait = 5 * time.Second
 	// arrivalWait is that of one request. It is short, because the next one finds a new leader.
 	arrivalWait = 250 * time.Millisecond
-	// maxArrivalPolls bounds the requests in flight for one partition.
-	maxArrivalPolls = 4
 )
 
-// arrivals lets the commits that wait for one partition share their requests. Those of other partitions do not
-// wait for them. It is safe for concurrent use.
+// arrivals lets the commits that wait for one partition share a request. Those of other partitions do not
+// wait for it. It is safe for concurrent use.
 type arrivals struct {
 	mu    sync.Mutex
-	polls map[string][]*arrivalPoll // in flight, by target, from the oldest
-	pace  pace.Pace
+	polls map[string]*arrivalPoll // in flight, by target
 }
 
 // An arrivalPoll is one RequestArrival. Its fields are valid once done is closed.
 type arrivalPoll struct {
-	began    time.Time
 	done     chan struct{}
 	through  Revision // the partition has the records up to here
 	hopeless bool     // no further wait is likely to help
@@ -82,35 +76,27 @@ func (s *Store) awaitArrival(ctx context.Context, revision Revision, targets []k
 	}
 }
 
-// pollArrival returns the newest request in flight for a target, or starts one that waits for a revision.
+// pollArrival returns the request in flight for a target, or starts one that waits for a revision.
 func (s *Store) pollArrival(target string, revision Revision) *arrivalPoll {
 	a := s.arrivals
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if polls := a.polls[target]; len(polls) > 0 {
-		if newest := polls[len(polls)-1]; !a.pace.Allows(len(polls), maxArrivalPolls, time.Since(newest.began)) {
-			return newest
-		}
+	if p := a.polls[target]; p != nil {
+		return p
 	}
 
-	p := &arrivalPoll{began: time.Now(), done: make(chan struct{})}
+	p := &arrivalPoll{done: make(chan struct{})}
 	started := s.handle.Go(func() {
 		p.through, p.hopeless = s.askArrival(target, revision)
 
 		a.mu.Lock()
 		defer a.mu.Unlock()
-		if p.through >= revision {
-			a.pace.Observe(time.Since(p.began))
-		}
-		a.polls[target] = slices.DeleteFunc(a.polls[target], func(other *arrivalPoll) bool { return other == p })
-		if len(a.polls[target]) == 0 {
-			delete(a.polls, target)
-		}
+		delete(a.polls, target)
 		close(p.done)
 	})
 
 	if started {
-		a.polls[target] = append(a.polls[target], p)
+		a.polls[target] = p
 	} else {
 		p.hopeless = true
 		close(p.done)

@@ -144,7 +144,6 @@ type pendingBatch struct {
 	count     int
 	first     record.Sequence
 	since     time.Time // of the oldest call
-	sentAt    time.Time // of the last attempt
 	numbered  bool      // data has its producer identity and sequence number
 	inFlight  bool      // sent, and awaiting a response
 	sent      bool      // sent at least once

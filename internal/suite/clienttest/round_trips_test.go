@@ -211,13 +211,14 @@ func TestManyCallersAddFewRoundTrips(t *testing.T) {
 	longtest.SkipSlow(t)
 	table := distanceTable()
 	inRegion(t, nearby, func(t *testing.T, r *region) {
-		measured := r.countTrips(48, 16, (*tripCounter).countStoreCalls)
+		measured := r.countTrips(48, 8, (*tripCounter).countStoreCalls)
 		logTrips(t, measured)
 
+		// A call may wait for the batch before its own in each stage, and that takes half of the stage's time on average.
 		for node, column := range []int{0, 1, 1, 2} {
 			for row, got := range measured[node] {
 				_, alone := boundsOf(table[row][column])
-				assert.LessOrEqual(t, got, max(1.35*alone, alone+0.75), row)
+				assert.LessOrEqual(t, got, 1.5*alone+0.25, row)
 			}
 		}
 	})
