@@ -1,6 +1,7 @@
 package lanes
 
 import (
+	"slices"
 	"time"
 
 	"github.com/stelelog/stele/internal/feature/queue/queuestate"
@@ -19,6 +20,9 @@ const (
 	// return copies them.
 	pausedPace        = 100
 	minPausedDeferral = 30 * time.Second
+	// leastPace is the least at which retries return if their pace was only observed. It may be that of an outage, in
+	// which each attempt times out.
+	leastPace = 50
 	// followerPace is that of retries which wait for their key. Only those from before the queue had order do.
 	followerPace = 1000
 )
@@ -47,26 +51,32 @@ func (x *Index) Surplus(q *queuestate.Queue, full bool, now time.Duration) (item
 		t := l.tenant
 		all := int(l.delayed) + len(retries)
 
-		var perSecond int
+		perSecond, least := 0, leastPace
 		switch {
-		case !full && x.delayed == int(l.delayed): // it holds up nobody
+		case x.isAlone(l), !full && x.delayed == int(l.delayed): // it holds up nobody
 			continue
 		case t.paused:
-			least := min(max(now-t.pausedAt, minPausedDeferral), maxDeferral/2)
-			items = spread(items, retries, least, max(all, int(least.Seconds())*pausedPace), pausedPace)
+			after := min(max(now-t.pausedAt, minPausedDeferral), maxDeferral/2)
+			items = spread(items, retries, after, max(all, int(after.Seconds())*pausedPace), pausedPace)
 			continue
 		case t.full(x.tenantLimit()):
 			perSecond = t.pace.perSecond()
 		case t.wait(now) > 0:
-			perSecond = int(x.flow.TenantRate)
+			perSecond, least = int(x.flow.TenantRate), 1
 		case busy:
 			perSecond = x.pace.perSecond()
 		default:
 			continue
 		}
-		items = spread(items, retries[min(perSecond, len(retries)):], minDeferral, all, max(2*perSecond, 1))
+		items = spread(items, retries[min(perSecond, len(retries)):], minDeferral, all, max(2*perSecond, least))
 	}
 	return items
+}
+
+// isAlone reports whether a lane has all jobs. A lane of its tenant that has emptied counts as another.
+func (x *Index) isAlone(l *lane) bool {
+	isOther := func(other *lane) bool { return other != nil && other != l }
+	return x.jobs == l.tenant.jobs && !slices.ContainsFunc(l.tenant.lanes[:], isOther)
 }
 
 // spread appends items that return after least, and within the time that all jobs take at a pace per second.
