@@ -181,7 +181,23 @@ func (s *Server) redriveEffect(ctx context.Context, in chosenLetters) (api.Effec
 	if !e.Harmless {
 		e.Note("their jobs run again; the other queues and the consumer groups of %s do not get them", in.Topic)
 	}
-	return e, err
+	if err != nil || e.Harmless || in.Offset != nil {
+		return e, err
+	}
+
+	q, err := s.node.OpenQueue(ctx, in.Topic, in.Queue)
+	if err != nil {
+		return e, err
+	}
+	status, err := q.Status(ctx)
+	switch {
+	case err != nil || !status.Config.DeadLetterCanceled:
+	case in.selectsAll():
+		e.Note("the letters of canceled jobs are counted, but stay")
+	default:
+		e.Note("that includes canceled jobs that match")
+	}
+	return e, nil // a partition that is unavailable does not keep the others from their letters
 }
 
 type discardIn struct {
