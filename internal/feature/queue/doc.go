@@ -3,7 +3,8 @@
 //
 // The leader of a partition with queues runs goroutines that commit requests, end
 // long polls and relay dead letters; on partition 0, another distributes the
-// definitions. They end with the leadership. A node with waiting workers runs one
-// long poll per queue and partition. Concurrent calls of Receive and Ack on a node
-// share one request per queue and partition.
+// definitions. A queue with tenants, priorities, order or limits has one more, which
+// indexes its jobs; see server_flow.go. They end with the leadership. A node with
+// waiting workers runs one long poll per queue and partition. Concurrent calls of
+// Receive and Ack on a node share one request per queue and partition.
 package queue

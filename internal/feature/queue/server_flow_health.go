@@ -42,9 +42,8 @@ type tender struct {
 	crowded         bool
 	crowdedSince    time.Duration
 
-	// The log has had copied bytes of deferred jobs since the queue's first record in it has been first.
-	first  storage.Offset
-	copied int64
+	first  storage.Offset // of the job that kept the log at the last survey
+	copied int64          // bytes of the deferred jobs that have entered the log while that job has kept it
 
 	tooLarge, pinned, held *problem.Tracker
 }
