@@ -147,7 +147,7 @@ func TestEverySettingOfAQueueReachesEnsureAndTheCommand(t *testing.T) {
 		"DeadLetterCanceled": {"dead-letter-canceled", true, false, false},
 		"TenantHeader":       {"tenant-header", "tenant", "customer", false},
 		"PriorityHeader":     {"priority-header", "priority", "urgency", false},
-		"OrderByKey":         {"order-by-key", true, false, false},
+		"OrderByKey":         {"order-by-key", true, false, true},
 		"Concurrency":        {"concurrency", 10, 20, false},
 		"TenantConcurrency":  {"tenant-concurrency", 4, 5, false},
 		"Rate":               {"rate", 100, 200, false},
