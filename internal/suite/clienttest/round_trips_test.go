@@ -214,11 +214,12 @@ func TestManyCallersAddFewRoundTrips(t *testing.T) {
 		measured := r.countTrips(48, 8, (*tripCounter).countStoreCalls)
 		logTrips(t, measured)
 
-		// A call may wait for the batch before its own in each stage, and that takes half of the stage's time on average.
+		// A call may wait for the batch before its own in each stage, which takes half of the stage's time on average, and
+		// all of it at most. Callers fall into step with the batches, so a median can lie between those.
 		for node, column := range []int{0, 1, 1, 2} {
 			for row, got := range measured[node] {
 				_, alone := boundsOf(table[row][column])
-				assert.LessOrEqual(t, got, 1.5*alone+0.25, row)
+				assert.LessOrEqual(t, got, 1.75*alone+0.25, row)
 			}
 		}
 	})
