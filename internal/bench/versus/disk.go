@@ -93,6 +93,8 @@ func (known diskSpeeds) before(j job, spawn func(job) result.Result) (result.Dis
 	j.cell.PeerBatch = 0
 	j.cell.Arrivals = 0
 	j.cell.Writes = 0
+	j.cell.Tenants = 0
+	j.cell.Ordered = false
 	j.then = nil
 	j.timeout = time.Minute
 	switch probe := spawn(j); {

@@ -25,10 +25,13 @@ type steleJobs struct {
 	filled  atomic.Int64 // jobs so far
 }
 
+// jobTopics numbers the topics of jobs, because several runs can share a cluster.
+var jobTopics atomic.Int64
+
 func (s *steleSubject) OpenJobs(ctx context.Context, cell result.Cell, _ int) (jobQueue, error) {
 	j := &steleJobs{
 		steleSubject: s,
-		topic:        fmt.Sprint("jobs-", cell.Mode, "-", cell.Inflight, "-", len(s.services)),
+		topic:        fmt.Sprint("jobs-", jobTopics.Add(1)),
 		workers:      queue.WorkConfig{Workers: workersFor(cell) / len(s.nodes), Prefetch: s.prefetch},
 		tenants:      cell.Tenants,
 		ordered:      cell.Ordered,
